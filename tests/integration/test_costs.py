@@ -6,11 +6,13 @@ No statement scans a whole table, and an idle node does about as much work with
 100 images as with 10.
 """
 
+import collections
+import contextlib
 import io
 import re
 import sqlite3
-import threading
 import time
+from unittest import mock
 
 import pytest
 from benchlib import inprocess
@@ -66,6 +68,7 @@ class Node:
     """The agent of one node. It is not started: tests call its parts."""
 
     def __init__(self, directory, name='paris', limit=0, trash_days=0):
+        directory.mkdir(exist_ok=True)
         self.records = RecordStore(
             backend.open_backend(f'sqlite:///{directory}/{name}.db'), name
         )
@@ -118,27 +121,55 @@ class Node:
         self.records.backend.close()
 
 
-@pytest.fixture
-def statements(monkeypatch):
-    """The statements that SQLite runs, keyed by database file."""
-    seen = {}
-    for kind, path in (
-        (IndexDatabase, 'path'),
-        (backend.SQLiteBackend, '_path'),
-    ):
+class SQLiteSpy:
+    """Observes all new SQLite connections of chunk stores and backends.
 
-        def connect(self, original=kind._connect, path=path):
-            connection = original(self)
+    :ivar statements: the executed statements, keyed by database file
+    """
+
+    def __init__(self, monkeypatch):
+        self.statements, self._steps = collections.defaultdict(set), 0
+        for kind in (IndexDatabase, backend.SQLiteBackend):
+            monkeypatch.setattr(kind, '_connect', self._spy(kind._connect))
+
+    def _spy(self, connect):
+        def connect_and_observe(database):
+            connection = connect(database)
+            *_, path = connection.execute('PRAGMA database_list').fetchone()
             connection.set_trace_callback(
-                seen.setdefault(str(getattr(self, path)), set()).add
+                lambda statement: self.statements[path].add(statement)
             )
+            connection.set_progress_handler(self._step, 1)
             return connection
 
-        monkeypatch.setattr(kind, '_connect', connect)
-    return seen
+        return connect_and_observe
+
+    def _step(self):
+        self._steps += 1
+
+    def steps_of(self, act):
+        """Return the number of SQLite's instructions that a function costs."""
+        before = self._steps
+        act()
+        return self._steps - before
+
+    def scans_of(self, act):
+        """Return a function's full scans of large tables, as ``scans``."""
+        self.statements.clear()
+        act()
+        return [
+            scan
+            for path, executed in self.statements.items()
+            for scan in scans(path, executed)
+        ]
 
 
-def scans(path, executed, ignored=()):
+@pytest.fixture
+def sqlite(monkeypatch):
+    return SQLiteSpy(monkeypatch)
+
+
+def scans(path, executed):
     """Return (table, statement) for each full scan of a large table."""
     bad = []
     with sqlite3.connect(path) as connection:
@@ -151,11 +182,7 @@ def scans(path, executed, ignored=()):
                 f'EXPLAIN QUERY PLAN {statement}'
             ):
                 read = re.match(r'SCAN (\w+)', detail)
-                if (
-                    read
-                    and read[1] in BIG
-                    and (read[1], statement) not in ignored
-                ):
+                if read and read[1] in BIG:
                     bad.append((read[1], statement))
     return bad
 
@@ -166,32 +193,35 @@ def frequent_operations(node, manifest):
     chunk_backend = node.agent.chunks
     view = store.view([id], manifest)
     yield 'read', lambda: view.load([manifest])
-    yield 'is read', lambda: store.refs.mark_used(id, manifest)
-    yield 'room', store.check_space
-    yield 'tight', store.capacity
-    yield 'room soon', chunk_backend.maintenance.check_disk_pressure
-    yield 'copy', lambda: store.add_replica(image_id(2), manifest, 'red')
-    yield 'no copy', lambda: store.drop_replica(image_id(2), manifest)
+    yield 'mark as used', lambda: store.refs.mark_used(id, manifest)
+    yield 'check space', store.check_space
+    yield 'capacity', store.capacity
+    yield 'check disk pressure', chunk_backend.maintenance.check_disk_pressure
+    yield (
+        'add a replica',
+        lambda: store.add_replica(image_id(2), manifest, 'red'),
+    )
+    yield 'drop a replica', lambda: store.drop_replica(image_id(2), manifest)
     yield 'share', lambda: store.share(id, 'red')
     yield 'check', lambda: store.refs.queue_check(id, manifest, 'x')
-    yield 'settle', lambda: chunk_backend._releaser.release(id)
+    yield 'release', lambda: chunk_backend._releaser.release(id)
     yield 'lease', lambda: store.lease([(id, manifest)], 'rennes')
-    yield ('promise', lambda: grant_lease(agent, 'rennes', id, manifest))
+    yield ('grant a lease', lambda: grant_lease(agent, 'rennes', id, manifest))
     yield (
-        'set aside',
+        'quarantine a chunk',
         lambda: store.damaged.quarantine(
             *next(iter(view.locate([manifest]).items())), 'a test'
         ),
     )
     yield (
-        'take back',
+        'restore a chunk',
         lambda: [
             store.damaged.restore(*entry)
             for entry in [*store.damaged.all()][:1]
         ],
     )
     yield 'upload', lambda: node.create(4, b'four' * 5000)
-    yield 'follow', node.agent.storage.watcher.run_once
+    yield 'watch an upload', node.agent.storage.watcher.run_once
     yield (
         'report',
         lambda: (
@@ -200,7 +230,7 @@ def frequent_operations(node, manifest):
         ),
     )
     yield 'delete', lambda: node.delete(4)
-    yield 'follow on', node.agent.storage.watcher.run_once
+    yield 'watch a deletion', node.agent.storage.watcher.run_once
     yield 'status', agent.status
     yield 'sites', agent.peer_table.members
     yield (
@@ -228,72 +258,34 @@ def frequent_operations(node, manifest):
     yield 'states', lambda: list(records.states([f'image/{id}']))
     yield 'images', lambda: list(records.walk('image.name', b'a', b'z'))
     yield 'by location', lambda: records.images_of(id)
-    yield 'aside', lambda: list(records.quarantine.pending(10))
+    yield (
+        'list quarantined records',
+        lambda: list(records.quarantine.pending(10)),
+    )
 
 
-def test_frequent_operations_scan_no_large_table(tmp_path, statements):
+def test_frequent_operations_scan_no_large_table(tmp_path, sqlite):
     node = Node(tmp_path, limit=1 << 40)
     manifest = node.create(1, b'one' * 5000)
-    bad = {}
     for operation, act in frequent_operations(node, manifest):
-        for executed in statements.values():
-            executed.clear()
-        act()
-        for path, executed in statements.items():
-            for table, statement in scans(path, executed):
-                # One example statement per operation and table is enough.
-                bad[operation, table] = statement
-    # Quarantined chunks are rare, and are listed only on request.
-    bad = {
-        key: statement
-        for key, statement in bad.items()
-        if key not in (('take back', 'damaged'),)
-    }
+        # Quarantined chunks are rare, and are listed only on request.
+        allowed = {'damaged'} if operation == 'restore a chunk' else set()
+        found = dict(sqlite.scans_of(act))
+        assert found.keys() <= allowed, (operation, found)
     node.close()
-    assert not bad
 
 
-def test_an_idle_gc_scans_only_the_packs_table(tmp_path, statements):
+def test_an_idle_gc_scans_only_the_packs_table(tmp_path, sqlite):
     node = Node(tmp_path, limit=1 << 40)
     node.create(1, b'one' * 5000)
     node.agent.storage.watcher.run_once()
-    node.agent.chunks.collector.collect(always=False)
-    for executed in statements.values():
-        executed.clear()
-    node.agent.chunks.collector.collect(always=False)
-    node.agent.chunks.maintenance.compact()
-    bad = {
-        table
-        for path, executed in statements.items()
-        for table, _ in scans(path, executed)
-    }
+    collect, compact_packs, *_ = periodic_tasks(node)
+    collect()
+    found = sqlite.scans_of(collect) + sqlite.scans_of(compact_packs)
     node.close()
     # One row per 256 MiB. Each pack file is checked in order to detect its
     # loss.
-    assert bad == {'packs'}
-
-
-class StepCounter:
-    """Counts the steps that SQLite takes, in all databases."""
-
-    def __init__(self, monkeypatch):
-        self.count = 0
-        for kind in (IndexDatabase, backend.SQLiteBackend):
-
-            def connect(this, original=kind._connect):
-                connection = original(this)
-                connection.set_progress_handler(self.step, 1)
-                return connection
-
-            monkeypatch.setattr(kind, '_connect', connect)
-
-    def step(self):
-        self.count += 1
-
-    def of(self, act):
-        before = self.count
-        act()
-        return self.count - before
+    assert {table for table, _ in found} == {'packs'}
 
 
 def periodic_tasks(node):
@@ -313,18 +305,12 @@ def periodic_tasks(node):
 
 @pytest.mark.parametrize('home', ['paris', 'rennes'])
 def test_idle_cost_does_not_grow_with_the_image_count(
-    tmp_path, monkeypatch, home
+    tmp_path, monkeypatch, sqlite, home
 ):
     monkeypatch.setattr(release, '_PATROL_IMAGES', 3)
-    steps, cost = StepCounter(monkeypatch), {}
+    cost = {}
     for count in (10, 100):
-        node = Node(
-            tmp_path / f'{count}'
-            if (tmp_path / f'{count}').mkdir()
-            else tmp_path / f'{count}',
-            limit=1 << 40,
-            trash_days=7,
-        )
+        node = Node(tmp_path / f'{count}', limit=1 << 40, trash_days=7)
         for number in range(count):
             manifest = bytes([number]) * 32
             if home == 'rennes':
@@ -341,7 +327,7 @@ def test_idle_cost_does_not_grow_with_the_image_count(
         for _ in range(2):
             for act in periodic_tasks(node):
                 act()
-        cost[count] = [steps.of(act) for act in periodic_tasks(node)]
+        cost[count] = [sqlite.steps_of(act) for act in periodic_tasks(node)]
         node.close()
     assert cost[10][0] > 0, cost
     for few, many in zip(cost[10], cost[100], strict=True):
@@ -368,10 +354,9 @@ def new_chunk_backend(node):
     )
 
 
-def test_startup_cost_per_image_is_constant(tmp_path, monkeypatch):
-    steps, cost = StepCounter(monkeypatch), {}
+def test_startup_cost_per_image_is_constant(tmp_path, sqlite):
+    cost = {}
     for count in (20, 100):
-        (tmp_path / f'{count}').mkdir()
         node = Node(tmp_path / f'{count}')
         for number in range(count):
             manifest = bytes([number]) * 32
@@ -381,7 +366,7 @@ def test_startup_cost_per_image_is_constant(tmp_path, monkeypatch):
         again = watch(
             node.agent.runtime, node.records, new_chunk_backend(node)
         )
-        cost[count] = steps.of(again.run_once) / count
+        cost[count] = sqlite.steps_of(again.run_once) / count
         node.close()
     assert cost[100] < cost[20] * 1.5, cost
 
@@ -455,7 +440,7 @@ def test_p8_an_unreadable_image_does_not_block_reconciliation(tmp_path):
     node.agent.storage.watcher.run_once()
     assert [ref.image for ref in node.store.refs.all()] == [image_id(0)]
     assert not node.agent.storage.watcher.run_once(), (
-        'it is not looked at again and again'
+        'the unreadable record is not processed again'
     )
     for always in (False, True):
         chunk_backend.collector.collect(always)
@@ -596,21 +581,14 @@ class ObservedSource:
     def __init__(self, origin, id, given):
         self._origin, self._id, self._given = origin, id, given
 
+    @contextlib.contextmanager
     def chunks(self, image, manifest, names, priority):
-        import contextlib
+        yield self._frames(self._origin.view([self._id], manifest), names)
 
-        view = self._origin.view([self._id], manifest)
-
-        @contextlib.contextmanager
-        def frames():
-            def each():
-                for name in names:
-                    self._given()
-                    yield view.read(name)
-
-            yield each()
-
-        return frames()
+    def _frames(self, view, names):
+        for name in names:
+            self._given()
+            yield view.read(name)
 
 
 def test_p9_pull_progress_is_reported_without_recounting_chunks(
@@ -620,18 +598,14 @@ def test_p9_pull_progress_is_reported_without_recounting_chunks(
     monkeypatch.setattr(reporter, '_STEP_SECONDS', 0.0)
     monkeypatch.setattr(concurrency, '_CONNECTIONS', 1)
     monkeypatch.setattr(concurrency, '_MAX_CONNECTIONS', 1)
-    (tmp_path / 'a').mkdir()
     origin, node = Node(tmp_path / 'a'), Node(tmp_path, 'rennes')
     manifest = origin.create(1, rng.randbytes(8_000_000))
     node.create(1, home='rennes', manifest=manifest)
-    chunk_backend, reports, counted = node.agent.chunks, [], []
+    chunk_backend, reports = node.agent.chunks, []
     node.agent.storage.watcher.run_once()
-    held = LocalChunkView.chunk_counts
-
-    def count(view):
-        counted.append(threading.get_ident())
-        return held(view)
-
+    count = mock.create_autospec(
+        LocalChunkView.chunk_counts, side_effect=LocalChunkView.chunk_counts
+    )
     monkeypatch.setattr(LocalChunkView, 'chunk_counts', count)
 
     def given():
@@ -660,13 +634,13 @@ def test_p9_pull_progress_is_reported_without_recounting_chunks(
     given()
     total = reports[-1][1]
     assert reports[-1] == (total, total)
-    assert len({here for here, _ in reports}) > 10, 'it was told on the way'
+    assert len({here for here, _ in reports}) > 10
     assert reports == sorted(reports)
     assert all(here < total for here, _ in reports[: total // 2])
-    assert len(counted) <= 6, 'counting does not grow with the reports'
-    counted.clear()
+    assert count.call_count <= 6, 'counting does not grow with the reports'
+    count.reset_mock()
     chunk_backend.collector.recheck_replicas()
-    assert not counted, 'it is known to be whole'
+    assert not count.called, 'the replica is known to be complete'
     node.store.damaged.quarantine(
         *next(
             iter(
@@ -680,11 +654,11 @@ def test_p9_pull_progress_is_reported_without_recounting_chunks(
     chunk_backend.collector.recheck_replicas()
     given()
     assert (
-        counted
+        count.called
         and reports[-1][0] == reports[-1][1]
         and not resolved_values(
             node.records.get('holding', f'{image_id(1)}.rennes/rennes')
         )['holding']['total']
-    ), 'what is lost is withdrawn at once'
+    ), 'a damaged replica is withdrawn at once'
     for each in (origin, node):
         each.close()

@@ -47,34 +47,24 @@ def node(tmp_path):
     serving.stop()
 
 
-@pytest.mark.parametrize(
-    'kind', error_classes(), ids=lambda kind: kind.__name__
-)
-def test_an_agent_error_keeps_its_type_and_messages(node, kind):
+def test_an_agent_error_keeps_its_type_and_messages(node):
     agent, raised = node
-    raised.append(kind('for operators', 'for all'))
-    with pytest.raises(errors.GeoError) as caught:
-        agent.call('/status', {})
-    assert type(caught.value) is kind
-    assert (str(caught.value), caught.value.plain) == (
-        'for operators',
-        'for all',
-    )
+    for kind in error_classes():
+        raised.append(kind('for operators', 'for all'))
+        with pytest.raises(kind, match='^for operators$') as caught:
+            agent.call('/status', {})
+        assert (caught.type, caught.value.plain) == (kind, 'for all')
 
 
-@pytest.mark.parametrize(
-    'kind', error_classes(), ids=lambda kind: kind.__name__
-)
-def test_a_read_raises_only_chunk_source_errors(node, kind):
+def test_a_read_raises_only_chunk_source_errors(node):
     """For example, ChunkMissing would make the reader repeat the request."""
     agent, raised = node
-    raised.append(kind('for operators', 'for all'))
-    with pytest.raises(errors.GeoError) as caught:
-        agent.ensure('i', b'm', [b'c'])
-    assert not isinstance(
-        caught.value,
-        errors.ChunkMissing | errors.RecordCorrupt | errors.Unreachable,
-    )
+    others = errors.ChunkMissing, errors.RecordCorrupt, errors.Unreachable
+    for kind in error_classes():
+        raised.append(kind('for operators', 'for all'))
+        with pytest.raises(errors.GeoError) as caught:
+            agent.ensure('i', b'm', [b'c'])
+        assert not isinstance(caught.value, others), kind
 
 
 @pytest.mark.parametrize(

@@ -3,13 +3,16 @@
 Unreadable entries are reported and do not block the other entries.
 """
 
+import contextlib
 import hashlib
+import json
 import sqlite3
 from pathlib import Path
+from unittest import mock
 
 import pytest
 import sqlalchemy as sa
-from glance.db.sqlalchemy import models, models_metadef
+from glance.db.sqlalchemy import metadata, models, models_metadef
 
 from glance_geo.core import errors
 from glance_geo.core.records import codec
@@ -18,7 +21,7 @@ from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.riak import startup
 from glance_geo.db.calls.namespace_rows import namespace_row
 from glance_geo.db.migration import copy as migration_copy
-from glance_geo.db.migration import sources
+from glance_geo.db.migration import metadef_files, sources
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import record_files
 from tests.riak import RiakCluster
@@ -34,6 +37,7 @@ def file_digests(directory):
     return {
         path.name: hashlib.sha256(path.read_bytes()).hexdigest()
         for path in Path(directory).iterdir()
+        if path.is_file()
     }
 
 
@@ -43,31 +47,32 @@ def glance(sql):
     return Path(sql.removeprefix('sql+sqlite:///'))
 
 
-def copy(url, directory):
-    """Copy a source into a new store; return both and the record count."""
-    source = sources.open_source(url, SITE)
-    target = RecordStore(
-        open_backend(metadata_backends.url('sqlite', directory)), SITE
-    )
-    copied = source.copy_to(target, lambda: None)
+def execute(path, *statements):
+    """Run SQL statements on an SQLite file."""
+    with contextlib.closing(sqlite3.connect(path)) as connection:
+        connection.executescript(';'.join(statements))
+
+
+def copy(url, site=SITE):
+    """Copy a source into a new store, and require that they do not differ.
+
+    :returns: the closed source, the store and the number of copied records
+    """
+    target = RecordStore(open_backend('memory://'), site)
+    with contextlib.closing(sources.open_source(url, site)) as source:
+        copied = source.copy_to(target, lambda: None)
+        assert source.count() == copied + len(source.unreadable)
+        assert not list(source.find_differences(target, lambda: None))
     return source, target, copied
 
 
 @pytest.mark.parametrize(
     'prefix', ['sqlite:///', 'sql+sqlite:///', 'sqlite+pysqlite:///']
 )
-def test_a_glance_database_is_recognized_by_its_tables(
-    glance, prefix, tmp_path
-):
+def test_a_glance_database_is_recognized_by_its_tables(glance, prefix):
     before = file_digests(glance.parent)
-    source = sources.open_source(f'{prefix}{glance}', SITE)
-    assert (
-        isinstance(source, migration_copy.GlanceSource) and source.count() == 5
-    )
-    target = RecordStore(open_backend('memory://'), SITE)
-    assert source.copy_to(target, lambda: None) == 5
-    assert not list(source.find_differences(target, lambda: None))
-    source.close()
+    source, _, copied = copy(f'{prefix}{glance}')
+    assert isinstance(source, migration_copy.GlanceSource) and copied == 5
     assert file_digests(glance.parent) == before
 
 
@@ -75,10 +80,7 @@ def test_namespaces_that_two_sites_migrated_have_different_ids(sql):
     """The ID is the page marker, so equal IDs made the list endless."""
     ids = []
     for site in ('paris', 'rennes'):
-        source = sources.open_source(sql, site)
-        target = RecordStore(open_backend('memory://'), site)
-        source.copy_to(target, lambda: None)
-        source.close()
+        _, target, _ = copy(sql, site)
         ids += (namespace_row(r)['id'] for r in target.list('namespace'))
     assert len(set(ids)) == len(ids) == 2
 
@@ -86,15 +88,8 @@ def test_namespaces_that_two_sites_migrated_have_different_ids(sql):
 def test_a_geo_database_is_recognized_by_its_tables(tmp_path):
     fill(f'sqlite:///{tmp_path}/ours.db')
     before = file_digests(tmp_path)
-    source = sources.open_source(f'sql+sqlite:///{tmp_path}/ours.db', SITE)
-    assert (
-        isinstance(source, migration_copy.RecordSource)
-        and source.count() == 30
-    )
-    target = RecordStore(open_backend('memory://'), SITE)
-    assert source.copy_to(target, lambda: None) == 30
-    assert not list(source.find_differences(target, lambda: None))
-    source.close()
+    source, _, copied = copy(f'sql+sqlite:///{tmp_path}/ours.db')
+    assert isinstance(source, migration_copy.RecordSource) and copied == 30
     assert file_digests(tmp_path) == before
 
 
@@ -108,11 +103,8 @@ def test_records_in_the_default_riak_bucket_type_can_be_copied(monkeypatch):
             fill(old)
         with pytest.raises(errors.ConfigurationInvalid, match='version'):
             open_backend(old)
-        source = sources.open_source(old, SITE)
-        assert source.count() == 30
-        target = RecordStore(open_backend(riak.url()), SITE)
-        assert source.copy_to(target, lambda: None) == 30
-        assert not list(source.find_differences(target, lambda: None))
+        _, _, copied = copy(old)
+        assert copied == 30
 
 
 @pytest.mark.parametrize('name', ['redis', 'riak'])
@@ -148,54 +140,39 @@ def test_a_file_with_both_schemas_is_ambiguous(glance, tmp_path):
     assert sources.open_source(f'sql+sqlite:///{glance}', SITE).count() == 5
 
 
+def newer_backend(path, glance):
+    fill(f'sqlite:///{path}')
+    execute(path, 'PRAGMA user_version=99')
+
+
+def newer_glance(path, glance):
+    execute(
+        glance.rename(path),
+        'CREATE TABLE alembic_version (version_num)',
+        "INSERT INTO alembic_version VALUES ('2099_expand01')",
+    )
+
+
 @pytest.mark.parametrize(
-    'what, says',
+    'prepare, message',
     [
-        ('nothing', 'No such file'),
-        ('folder', 'Is a directory'),
-        ('text', 'not a database'),
-        ('empty', 'contains neither'),
-        ('others', 'contains neither'),
-        ('newer', 'schema version 99'),
-        ('newer Glance', '2099_expand01'),
+        (lambda path, _: None, 'No such file'),
+        (lambda path, _: path.mkdir(), 'Is a directory'),
+        (lambda path, _: path.write_text('text ' * 30), 'not a database'),
+        (lambda path, _: path.touch(), 'contains neither'),
+        (lambda path, _: execute(path, 'CREATE TABLE t (x)'), 'neither'),
+        (newer_backend, 'schema version 99'),
+        (newer_glance, '2099_expand01'),
     ],
 )
 def test_an_invalid_source_gives_one_error_and_is_unchanged(
-    what, says, tmp_path, glance
+    prepare, message, tmp_path, glance
 ):
-    path = tmp_path / 'x.db'
-    if what == 'folder':
-        path.mkdir()
-    elif what == 'text':
-        path.write_text(
-            'no database, but some text of more than a hundred '
-            'bytes, so that it can have a header, had it one.'
-        )
-    elif what == 'empty':
-        path.touch()
-    elif what == 'others':
-        sqlite3.connect(path).execute('CREATE TABLE t (x)').connection.close()
-    elif what == 'newer':
-        fill(f'sqlite:///{path}')
-        with sqlite3.connect(path) as connection:
-            connection.execute('PRAGMA user_version=99')
-        connection.close()
-    elif what == 'newer Glance':
-        path = glance
-        with sqlite3.connect(path) as connection:
-            connection.execute('CREATE TABLE alembic_version (version_num)')
-            connection.execute(
-                "INSERT INTO alembic_version VALUES ('2099_expand01')"
-            )
-        connection.close()
-    before = (
-        None if what in ('nothing', 'folder') else file_digests(path.parent)
-    )
-    with pytest.raises(errors.ConfigurationInvalid, match=says):
-        sources.open_source(f'sqlite:///{path}', SITE)
-    assert path.exists() == (what != 'nothing')
-    if before is not None:
-        assert file_digests(path.parent) == before
+    prepare(tmp_path / 'x.db', glance)
+    before = file_digests(tmp_path)
+    with pytest.raises(errors.ConfigurationInvalid, match=message):
+        sources.open_source(f'sqlite:///{tmp_path}/x.db', SITE)
+    assert file_digests(tmp_path) == before
 
 
 def test_a_backend_creates_no_tables_in_a_foreign_database(glance):
@@ -215,14 +192,12 @@ def test_p1_an_unreadable_record_is_reported_and_the_rest_is_copied(
 ):
     url = f'sqlite:///{tmp_path}/ours.db'
     fill(url)
-    with sqlite3.connect(tmp_path / 'ours.db') as connection:
-        connection.execute(
-            "UPDATE entries SET value = ? WHERE key = 'image/i4'", (damage,)
-        )
-    connection.close()
-    source, target, copied = copy(url, tmp_path)
+    execute(
+        tmp_path / 'ours.db',
+        f"UPDATE entries SET value = x'{damage.hex()}' WHERE key = 'image/i4'",
+    )
+    source, target, copied = copy(url)
     assert copied == 29 and list(source.unreadable) == ['image/i4']
-    assert not list(source.find_differences(target, lambda: None))
     # The vector must not cover the skipped record, or no peer would send it.
     assert set(target.replication.vector()) == {target.replication.incarnation}
 
@@ -250,14 +225,11 @@ def test_p1_an_unreadable_record_is_reported_and_the_rest_is_copied(
     ],
 )
 def test_p1_an_unreadable_row_is_reported_and_the_rest_is_copied(
-    statement, key, glance, tmp_path
+    statement, key, glance
 ):
-    with sqlite3.connect(glance) as connection:
-        connection.execute(statement)
-    connection.close()
-    source, target, copied = copy(f'sqlite:///{glance}', tmp_path)
+    execute(glance, statement)
+    source, _, copied = copy(f'sqlite:///{glance}')
     assert copied == 4 and list(source.unreadable) == [key]
-    assert not list(source.find_differences(target, lambda: None))
 
 
 def test_an_unreadable_exported_record_is_reported(tmp_path):
@@ -267,16 +239,8 @@ def test_an_unreadable_exported_record_is_reported(tmp_path):
     encoded = [codec.encode(record) for record in records.everything()]
     encoded[2] = b'\x01\xc1'
     path = str(tmp_path / 'all.geo')
-
-    class Encoded:
-        def __init__(self, value):
-            self.value = value
-
-    original, codec.encode = codec.encode, lambda record: record.value
-    try:
-        record_files.write(path, map(Encoded, encoded), 5)
-    finally:
-        codec.encode = original
+    with mock.patch.object(codec, 'encode', side_effect=encoded):
+        record_files.write(path, records.everything(), 5)
     total, exported, unreadable = record_files.read(path)
     assert total == 5 and len(list(exported)) == 4
     assert list(unreadable) == ['record 3']
@@ -288,19 +252,13 @@ def test_existing_equal_definitions_are_not_differences(documents, tmp_path):
     engine = sa.create_engine(url)
     models.BASE.metadata.create_all(engine)
     models_metadef.BASE_DICT.metadata.create_all(engine)
-    from glance.db.sqlalchemy import metadata
-
     directory = tmp_path / 'metadefs'
     directory.mkdir()
-    import json
-
     for number, document in enumerate(documents):
         (directory / f'{number:02}.json').write_text(json.dumps(document))
     metadata.db_load_metadefs(engine, str(directory))
     engine.dispose()
     data_api = api.load('memory://', site=SITE)
-    from glance_geo.db.migration import metadef_files
-
     metadef_files.load(data_api, documents)
     source = sources.open_source(url, SITE)
     assert source.count() > len(documents)
@@ -308,13 +266,11 @@ def test_existing_equal_definitions_are_not_differences(documents, tmp_path):
     assert not list(source.find_differences(data_api.records, lambda: None))
     # A changed definition is reported as a difference.
     name = next(d['namespace'] for d in documents if d.get('properties'))
-    with sqlite3.connect(tmp_path / 'glance.db') as connection:
-        connection.execute(
-            'UPDATE metadef_namespaces SET description = "another" '
-            'WHERE namespace = ?',
-            (name,),
-        )
-    connection.close()
+    execute(
+        tmp_path / 'glance.db',
+        "UPDATE metadef_namespaces SET description = 'another' "
+        f"WHERE namespace = '{name}'",
+    )
     assert list(source.find_differences(data_api.records, lambda: None)) == [
         f'namespace/{name}'
     ]

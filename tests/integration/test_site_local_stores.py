@@ -7,31 +7,29 @@ the store deletes it.
 
 import dataclasses
 import time
-from types import SimpleNamespace
+from unittest import mock
 
+import glance_store
 import pytest
+from glance.common.exception import BadStoreUri
+from glance.context import get_admin_context
 from glance_store import exceptions
+from oslo_config import cfg
 from studylib.clock import Clock
 
+from glance_geo.assembly import site_local_stores
 from glance_geo.core import errors
 from glance_geo.core.images import location as geo_location
-from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.site_local_stores import pending_deletions
-from glance_geo.core.records import families
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.core.replicas import lookup
 from glance_geo.db import api
 from glance_geo.plugins.signed_store import SignedLocation
-from glance_geo.replication.replicas import glance_backend
 from glance_geo.replication.replicas.glance_backend import (
     NO_STORES,
     GlanceBackend,
     SiteLocalStores,
 )
-from glance_geo.replication.runtime.backoff import Backoff
 from glance_geo.replication.sync import gc
-from tests.support import agents
-from tests.support.agents import wait
 from tests.support.callers import ADMIN, caller
 from tests.support.conflicts import (
     ID,
@@ -42,9 +40,6 @@ from tests.support.conflicts import (
 )
 from tests.support.locations import FILE, GEO, create, location, seen, urls
 from tests.support.report_helpers import watch
-
-authority = agents.authority  # fixtures
-sites_of_agents = agents.sites
 
 
 @pytest.fixture
@@ -115,8 +110,6 @@ def test_a_placeholder_location_is_never_stored(sites):
     rennes.image_update(ADMIN, ID, {'name': 'y', 'locations': [remote]})
     rennes.image_update(ADMIN, ID, {'locations': [{**remote, 'id': None}]})
     rennes.image_location_delete(ADMIN, ID, remote['id'], 'deleted')
-    from glance.common.exception import BadStoreUri
-
     with pytest.raises(BadStoreUri):
         rennes.image_location_add(ADMIN, ID, remote)
     after = resolved_values(rennes.records.get('image', ID))
@@ -231,8 +224,6 @@ def test_the_scrubber_frees_pending_deletes_at_its_site(sites):
     assert freed_by(rennes) == []
     merge_all(*sites)
     assert freed_by(paris) == []  # the image can still be restored
-    from glance.context import get_admin_context
-
     context = get_admin_context(show_deleted=True)
     (image,) = paris.image_get_all(
         context, {'deleted': True, 'status': 'pending_delete'}
@@ -246,148 +237,105 @@ def test_the_scrubber_frees_pending_deletes_at_its_site(sites):
     assert not trashed(rennes)
 
 
-def test_which_store_errors_count_as_deleted(monkeypatch):
-    import glance_store
-    from oslo_config import cfg
-
-    from glance_geo.assembly.site_local_stores import location_deleter
-
+def configuration(**backends):
     conf = cfg.ConfigOpts()
-    conf.register_opts(
-        [cfg.DictOpt('enabled_backends', default={'file': 'file'})]
-    )
+    conf.register_opt(cfg.DictOpt('enabled_backends', default=backends))
+    conf.register_opt(cfg.StrOpt('geo_materialize'), 'glance_geo')
     conf([])
-    monkeypatch.setattr(glance_store, 'register_store_opts', lambda conf: 0)
-    monkeypatch.setattr(glance_store, 'create_multi_stores', lambda conf: 0)
-    free = location_deleter(conf)
-    for error, freed in (
-        (exceptions.NotFound(image='x'), True),
-        (exceptions.StoreDeleteNotSupported(), True),
-        (exceptions.Forbidden(), False),
-        (OSError('x'), False),
+    return conf
+
+
+@mock.patch.multiple(
+    glance_store,
+    register_store_opts=mock.Mock(),
+    create_multi_stores=mock.Mock(),
+)
+@mock.patch.object(glance_store, 'delete')
+def test_which_store_errors_count_as_deleted(delete_from_store):
+    free = site_local_stores.location_deleter(configuration(file='file'))
+    for error in (
+        exceptions.NotFound(image='x'),
+        exceptions.StoreDeleteNotSupported(),
     ):
-
-        def delete(url, store, error=error):
-            raise error
-
-        monkeypatch.setattr(glance_store, 'delete', delete)
-        if freed:
+        delete_from_store.side_effect = error
+        free(FILE, 'file')
+    for error in exceptions.Forbidden(), OSError('x'):
+        delete_from_store.side_effect = error
+        with pytest.raises(errors.StoreUnusable):
             free(FILE, 'file')
-        else:
-            with pytest.raises(errors.StoreUnusable):
-                free(FILE, 'file')
     with pytest.raises(errors.StoreUnusable, match='enabled_backends'):
         free(FILE, 'gone')
 
 
-def test_image_copier_sends_a_copy_image_import(monkeypatch):
-    from oslo_config import cfg
-
-    from glance_geo.assembly import site_local_stores as edge
-
-    conf = cfg.ConfigOpts()
-    conf.register_opts(
-        [
-            cfg.DictOpt(
-                'enabled_backends',
-                default={'geo': 'geo', 'web': 'http', 'ceph': 'rbd'},
-            )
-        ]
-    )
-    copy = edge.image_copier(conf)
-    conf([])
-    # Glance's HTTP store is read-only.
-    assert edge.names(conf) == {'ceph'}
-    conf.register_opt(cfg.StrOpt('geo_materialize'), 'glance_geo')
+def test_images_are_materialized_only_in_writable_local_stores():
+    conf = configuration(geo='geo', web='http', ceph='rbd')
+    assert site_local_stores.names(conf) == {'ceph'}
     conf.set_override('geo_materialize', 'ceph', 'glance_geo')
-    assert edge.default_store(conf) == 'ceph'
+    assert site_local_stores.default_store(conf) == 'ceph'
     conf.set_override('geo_materialize', 'web', 'glance_geo')
-    with pytest.raises(
-        errors.ConfigurationInvalid, match='has ceph of that kind'
-    ):
-        edge.default_store(conf)
+    with pytest.raises(errors.ConfigurationInvalid, match='has ceph of that'):
+        site_local_stores.default_store(conf)
+
+
+@mock.patch.object(site_local_stores, '_session')
+def test_image_copier_sends_a_copy_image_import(session):
+    conf, post = configuration(), session.return_value.post
+    post.return_value = mock.Mock(status_code=202, text='for all\nto see')
+    copy = site_local_stores.image_copier(conf)
     with pytest.raises(errors.Unreachable, match='worker_self_reference_url'):
         copy(ID, 'ceph')
     conf.set_override('worker_self_reference_url', 'http://here/')
-    requests = []
-    answer = SimpleNamespace(status_code=202, text='for all\nto see')
-    session = SimpleNamespace(
-        post=lambda url, **more: requests.append((url, more['json'])) or answer
-    )
-    monkeypatch.setattr(edge, '_session', lambda conf: session)
-    copy(ID, 'ceph')
-    body = {'method': {'name': 'copy-image'}, 'stores': ['ceph']}
-    assert requests == [(f'http://here/v2/images/{ID}/import', body)]
     # Image ids can come from peers, so they must be escaped.
-    copy(f'{ID}/actions/deactivate?', 'ceph')
-    assert requests[-1][0].endswith(f'{ID}%2Factions%2Fdeactivate%3F/import')
+    copy('id/actions/deactivate?', 'ceph')
+    (url,), options = post.call_args
+    assert url == 'http://here/v2/images/id%2Factions%2Fdeactivate%3F/import'
+    assert options['json'] == {
+        'method': {'name': 'copy-image'},
+        'stores': ['ceph'],
+    }
     for status, kind in (
         (401, errors.Unreachable),
         (503, errors.Unreachable),
         (403, errors.PeerRefused),
         (409, errors.PeerRefused),
     ):
-        answer.status_code = status
-        with pytest.raises(
-            kind, match=f'returned HTTP {status}: for all to see'
-        ):
+        post.return_value.status_code = status
+        with pytest.raises(kind, match=f'HTTP {status}: for all to see'):
             copy(ID, 'ceph')
 
 
 def test_a_required_replica_is_materialized_once_complete(
-    sites_of_agents, monkeypatch
+    make_cloud, monkeypatch
 ):
-    paris, rennes, nantes = sites_of_agents
-    requests, failed = [], []
-    refusals = iter([errors.PeerRefused('403')])
+    """Nantes reads the image, but placement requires no replica there."""
+    copy = mock.Mock(side_effect=errors.PeerRefused('403'))
+    stores = SiteLocalStores({'ceph'}, '', copy, None)
+    monkeypatch.setattr(site_local_stores, 'assemble', lambda conf: stores)
+    cloud = make_cloud()
+    paris, rennes, nantes = cloud
+    rennes.run('transfer', 'pause')
+    monkeypatch.setattr(site_local_stores, 'assemble', lambda conf: NO_STORES)
+    paris.restart()
+    image = paris.images.create(b'data', geo_materialize='ceph')
+    cloud.sync()
+    rennes.run('prefetch', image)
+    assert nantes.images.download(image) == b'data'
+    cloud.sleep(30)
+    copy.assert_not_called()
 
-    def copy(image, store):
-        requests.append((image, store))
-        failed.append(rennes.agent.status().not_materialized.get(image, ''))
-        for refusal in refusals:
-            raise refusal
+    def failure():
+        return rennes.status().not_materialized.get(image, '')
 
-    monkeypatch.setattr(glance_backend, '_BACKOFF', Backoff(0.1))
-    for site in (rennes, nantes):
-        site.local_stores = SiteLocalStores({'ceph'}, '', copy, None)
-        site.connect([peer for peer in sites_of_agents if peer is not site])
-        site.run()
-    backend = rennes.agent.storage.glance
-    # Nantes may read the image, but placement requires no replica there.
-    data = agents.data_of(3_000_000)
-    paris.create(
-        data, geo_policy='sites', geo_sites='rennes', geo_materialize='ceph'
-    )
-    wait(lambda: requests)
-    (remote,) = [
-        report
-        for report in lookup.read_reports(
-            rennes.records,
-            read_image_info(rennes.records.get('image', agents.IMAGE)),
-            ['rennes/rennes'],
-        )
-    ]
-    assert remote.report.is_complete
+    rennes.run('transfer', 'resume')
+    cloud.wait_for(lambda: failure() == 'store ceph: 403')
+    copy.assert_called_with(image, 'ceph')
     # An import that was accepted but has to be repeated counts as a failure.
-    wait(lambda: len(failed) > 2)
-    assert failed[:2] == ['', 'store ceph: 403']
-    assert 'see the log of glance-api' in failed[2]
-    field = families.LOCATIONS.field(2)
-    rennes.records.update(
-        'image',
-        agents.IMAGE,
-        lambda present: {
-            field: {
-                'url': FILE,
-                'metadata': '{"store": "ceph"}',
-                'status': 'active',
-                'site': 'rennes',
-                'order': [2, 0],
-                'removed': False,
-                'deleted_at': None,
-            }
-        },
+    copy.side_effect = None
+    cloud.wait_for(lambda: 'see the log of glance-api' in failure())
+    rennes.api.program.run(
+        rennes.api.db.image_location_add,
+        ADMIN,
+        image,
+        location(FILE) | {'metadata': {'store': 'ceph'}},
     )
-    rennes.agent.sync_service.written()
-    wait(lambda: not len(backend.controller.fetches))
-    assert set(requests) == {(agents.IMAGE, 'ceph')}
+    cloud.wait_for(lambda: not failure(), 300)

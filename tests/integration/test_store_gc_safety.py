@@ -17,15 +17,16 @@ from glance_geo.core.images.manifest import name_of
 from glance_geo.store.chunks import (
     check,
     consistency,
+    directory,
     gc,
     packs,
     rebuild,
+    references,
     sweep,
 )
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.view import LocalChunkView
-from glance_geo.store.download import ImageReader
-from tests.support import chunks
+from tests.support import chunks, disks
 from tests.support.chunks import IMAGE, OTHER, data_of, get, put
 from tests.support.packs import (
     THIRD,
@@ -36,9 +37,8 @@ from tests.support.packs import (
     upload_as,
 )
 
-store = chunks.store  # a fixture
-
-MANY = '11111111-2222-3333-4444-88888888888'
+store = chunks.store  # fixtures
+disk = disks.disk
 
 
 def part_at(store, image, stored, number=0):
@@ -90,13 +90,13 @@ def test_p8_adding_a_replica_during_gc_sweep_is_safe(store, monkeypatch):
     stored = upload_as(store, data, IMAGE, 'red')
     begin = gc._begin
 
-    def beside(store):
+    def begin_and_move(store):
         result = begin(store)
         store.add_replica(OTHER, stored.manifest, 'red')
         store.refs.drop(IMAGE, stored.manifest, '0' * 16)
         return result
 
-    monkeypatch.setattr(gc, '_begin', beside)
+    monkeypatch.setattr(gc, '_begin', begin_and_move)
     store.collect()
     monkeypatch.undo()
     store.collect()
@@ -135,12 +135,12 @@ def test_p1_a_writer_that_lost_its_session_cannot_commit(store):
 
 
 # -- unreadable data ---------------------------------------------------------
-@pytest.mark.parametrize('damage', ['bit', 'row', 'set aside'])
+@pytest.mark.parametrize('damage', ['bit', 'row', 'quarantine'])
 @pytest.mark.parametrize('part', ['root', 'segment'])
 def test_p8_gc_keeps_the_chunks_of_a_damaged_manifest(store, part, damage):
     data = data_of(1_500_000, holes=False)
     stored = put(store, data)
-    gone = put(store, data_of(900_000, 2, False), OTHER)
+    put(store, data_of(900_000, 2, False), OTHER)
     store.release_obsolete(OTHER, frozenset(), deleted=True)
     view = store.view([IMAGE], stored.manifest)
     names = names_of(view)
@@ -164,7 +164,7 @@ def test_p8_gc_keeps_the_chunks_of_a_damaged_manifest(store, part, damage):
         assert stats.blocked == [IMAGE] and not stats.chunks
         store.compact()
     assert set(view.locate(names)) == set(names) - {name}
-    assert gone and IMAGE in {p.subject for p in check.check(store)}
+    assert IMAGE in {p.subject for p in check.check(store)}
     # Garbage collection resumes once the image is fetched again or deleted.
     store.release_obsolete(IMAGE, frozenset(), deleted=True)
     store.collect()
@@ -365,30 +365,12 @@ def test_p9_check_reports_missing_expected_replicas(store):
 
 
 # -- reads do not depend on writes -------------------------------------------
-@pytest.fixture
-def small_disk(tmp_path):
-    """Mount an 8 MiB disk that can be filled or made read-only."""
-    point = tmp_path / 'disk'
-    point.mkdir()
-    if (
-        os.geteuid()
-        or subprocess.run(
-            ['mount', '-t', 'tmpfs', '-o', 'size=8m', 'tmpfs', str(point)]
-        ).returncode
-    ):
-        pytest.skip('mounting needs root')
-    yield point
-    subprocess.run(['umount', '-l', str(point)], check=False)
-
-
-@pytest.mark.system
 @pytest.mark.parametrize('log', ['log', 'no log'])
-@pytest.mark.parametrize('disk', ['full', 'read-only'])
+@pytest.mark.parametrize('state', ['full', 'read-only'])
 def test_p3_local_data_is_readable_on_an_unwritable_disk(
-    small_disk, monkeypatch, disk, log
+    disk, monkeypatch, state, log
 ):
-    from glance_geo.store.chunks import directory, references
-
+    small_disk = disk('disk', 8)
     monkeypatch.setattr(references, '_TOUCH_INTERVAL_SECONDS', -10)
     monkeypatch.setattr(directory, 'RESERVE', 0)
     path = small_disk / 'c'
@@ -403,26 +385,17 @@ def test_p3_local_data_is_readable_on_an_unwritable_disk(
         assert not (path / 'index.db-wal').exists()
     else:
         (path / 'index.db-shm').unlink()
-        if disk == 'full':
+        if state == 'full':
             running = ChunkStore(path)
-    if disk == 'full':
-        with open(small_disk / 'full', 'wb') as file, pytest.raises(OSError):
-            while True:
-                file.write(bytes(1 << 16))
-                file.flush()
+    if state == 'full':
+        disks.fill(small_disk, 0)
     else:
         subprocess.run(
             ['mount', '-o', 'remount,ro', str(small_disk)], check=True
         )
     for chunk_store in filter(None, (running, ChunkStore(path))):
         (ref,) = chunk_store.refs.all()
-
-        class Away:
-            def ensure(self, *arguments, **reading):
-                raise AssertionError('it is here')
-
-        reader = ImageReader(chunk_store, IMAGE, ref.manifest, Away())
-        assert b''.join(reader.read()[0]) == data_of(400_000)
+        assert get(chunk_store, ref) == data_of(400_000)
         assert not problems(chunk_store, sample_fraction=1.0)
         chunk_store.close()
 
