@@ -15,6 +15,7 @@ from glance_geo.cmd.screen import Screen
 from glance_geo.core.records import replica_index
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.replicas.progress import Progress
+from glance_geo.replication.cluster import retirement
 from tests.cloud.programs import CommandFailed
 from tests.cloud.replicas import MB, create_and_read, shown, states
 
@@ -182,8 +183,7 @@ def test_p9_compacted_reports_are_shown_like_single_ones(cloud):
     )
     assert output() == before
     # Rennes' compacted report shows that the image is not only at paris.
-    cloud.remove(paris)
-    nantes.run('site', 'retire', 'paris')
+    assert retirement.find_sole_replicas(nantes.records, 'paris') == []
 
 
 def test_p9_all_sites_show_a_failed_pull_alike(cloud, failed):
@@ -278,6 +278,9 @@ def test_p9_a_failed_pull_is_retried_early_after_a_relevant_change(
         nantes.images.download(image)
     elif news == 'site':
         nantes.kill()
+        rennes.images.create()  # The notification of nantes fails.
+        cloud.sleep(1)
+        nantes.start()  # A site that returns may have the data.
     else:
         paris.images.update(image, name='renamed')
     cloud.wait_for(lambda: rennes.has(image), 30)
