@@ -73,34 +73,34 @@ class Node:
 
     def __init__(self, directory, authority, name):
         self.site, self.name = name, node_name(name, name)
-        self.folder, self.port = directory / name, free_port()
+        self.directory, self.port = directory / name, free_port()
         ca.create_node(
-            authority, self.folder / 'keys', name, name, ['127.0.0.1']
+            authority, self.directory / 'keys', name, name, ['127.0.0.1']
         )
-        (self.folder / 'chunks').mkdir()
+        (self.directory / 'chunks').mkdir()
         self.values = {
-            'directory': self.folder,
+            'directory': self.directory,
             'site': name,
             'port': self.port,
             'reserve': UPLOAD_RESERVE,
         }
         self.process = None
         self.agent = self.source = LocalAgent(
-            f'{self.folder}/agent.sock', STALL_SECONDS
+            f'{self.directory}/agent.sock', STALL_SECONDS
         )
 
     @functools.cached_property
     def records(self):
         return RecordStore(
-            open_backend(f'sqlite:///{self.folder}/metadata.db'),
+            open_backend(f'sqlite:///{self.directory}/metadata.db'),
             self.site,
             self.source.changed,
-            fence_dir=str(self.folder),
+            fence_dir=str(self.directory),
         )
 
     @functools.cached_property
     def store(self):
-        store = ChunkStore(self.folder / 'chunks')
+        store = ChunkStore(self.directory / 'chunks')
         store.request_space = self._make_room  # as its glance-api does
         return store
 
@@ -123,7 +123,7 @@ class Node:
             return None
 
     def start(self):
-        path = self.folder / 'glance-api.conf'
+        path = self.directory / 'glance-api.conf'
         path.write_text(_CONF.format(**self.values))
         self.process = preloaded.start(
             ['glance-geo-agent', f'--config-file={path}']
@@ -162,12 +162,12 @@ class Cloud:
     :ivar links: the ``Link`` of each (client site, server site)
     """
 
-    def __init__(self, folder, names, more=''):
-        self.authority = folder / 'ca'
+    def __init__(self, directory, names, more=''):
+        self.authority = directory / 'ca'
         ca.create_authority(self.authority)
         self._relays = Links()
         self.nodes = {
-            name: Node(folder, self.authority, name) for name in names
+            name: Node(directory, self.authority, name) for name in names
         }
         for node in self.nodes.values():
             node.values['more'] = more
@@ -223,8 +223,8 @@ class ReusableSites:
         mounts a small disk
     """
 
-    def __init__(self, folders, make):
-        self._folders, self._make = folders, make
+    def __init__(self, directories, make):
+        self._directories, self._make = directories, make
         self._disks = SmallDisks()
         self._sites = None
 
@@ -233,7 +233,7 @@ class ReusableSites:
             self.stop()
         if self._sites is None:
             self._sites = self._make(
-                self._folders.mktemp('sites'),
+                self._directories.mktemp('sites'),
                 self._disks.mount if os.geteuid() == 0 else None,
             )
         return self._sites

@@ -279,7 +279,7 @@ def disk_full(stage):
     stage.short_of_room.add(node.name)
     copies, share = stage.rng.uniform(1, 4) * MB, UPLOAD_RESERVE / 100
     left = (copies + share * node.store.used_bytes()) / (1 - share)
-    taken = fill(node.folder / 'chunks', int(left) + RESERVE)
+    taken = fill(node.directory / 'chunks', int(left) + RESERVE)
     while node.store.capacity().free_for_replicas > 0 and stage.is_moving:
         yield 0.05
     yield stage.some_seconds(_LONGEST)
@@ -293,7 +293,7 @@ def disk_brimful(stage):
     stage.fills_disks = True
     node = stage.sites[READERS[0]]
     stage.short_of_room.add(node.name)
-    path = node.folder / 'chunks' / 'something else'
+    path = node.directory / 'chunks' / 'something else'
     with open(path, 'wb', buffering=0) as file, contextlib.suppress(OSError):
         while True:
             file.write(bytes(MB))

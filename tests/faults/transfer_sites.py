@@ -51,7 +51,7 @@ class Sites(Cloud):
         self.has_disk = disk is not None
         self.is_sound = True
         if disk is not None:
-            disk(self['rennes'].folder / 'chunks', DISK_MIB)
+            disk(self['rennes'].directory / 'chunks', DISK_MIB)
         self.helper = Helper(HELPER, folder, self.authority)
         self.helper.serve()
         self.start({HELPER: self.helper.port})
