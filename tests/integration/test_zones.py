@@ -3,10 +3,11 @@
 
 import pytest
 
-from glance_geo.core import decisions, errors
+from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
 from tests.cloud.images import RequestFailed
-from tests.cloud.replicas import MB, create_and_read, holders
+from tests.cloud.replicas import MB, create_and_read, holders, stored_chunks
+from tests.support.packs import names_of
 
 ZONES = {'paris': 'eu-west', 'rennes': 'eu-north', 'nantes': 'us'}
 
@@ -20,16 +21,16 @@ def cloud(make_cloud):
     return cloud
 
 
-def ignore_zones(node, monkeypatch):
-    """Compromise a site, so that it requests data that it may not have."""
-    denial = decisions.denial
-    monkeypatch.setattr(
-        decisions,
-        'denial',
-        lambda records, *rest: (
-            None if records.site == node.site else denial(records, *rest)
-        ),
-    )
+def request_chunks(node, source, image, names=None):
+    """Request chunks as a compromised site does, without its own checks."""
+    (manifest,) = read_image_info(source.records.get('image', image)).manifests
+
+    def request():
+        peer = node.agent.peers[source.site]
+        with peer.chunks(image, manifest, names or [manifest]) as frames:
+            return list(frames)
+
+    return node.agent_program.run(request)
 
 
 @pytest.mark.parametrize('zones', ['eu-*', 'eu-west,rennes'])
@@ -42,26 +43,20 @@ def test_p7_image_data_reaches_only_sites_in_its_zones(cloud, zones):
     with pytest.raises(RequestFailed, match='HTTP 403.*geo_zones='):
         nantes.images.download(image)
     # No site sends chunks to a compromised site that ignores the rule.
-    (manifest,) = read_image_info(paris.records.get('image', image)).manifests
-
-    def request_chunks(site):
-        with nantes.agent.peers[site].chunks(image, manifest, [manifest]):
-            pass
-
-    for site in ('paris', 'rennes'):
+    for source in (paris, rennes):
         with pytest.raises(errors.PeerRefused, match='geo_zones='):
-            nantes.agent_program.run(request_chunks, site)
+            request_chunks(nantes, source, image)
     assert not nantes.has(image)
 
 
-def test_p7_narrower_zones_stop_a_running_transfer(cloud, rng, monkeypatch):
+def test_p7_narrower_zones_stop_a_running_response(cloud, rng):
+    """Nantes ignores the change, and continues to read one long response."""
     paris, _, nantes = cloud
     cloud.environment.network.bytes_per_second = 200_000
     image = create_and_read(cloud, paris, rng.randbytes(8 * MB))
-    ignore_zones(nantes, monkeypatch)
-    cloud.background(nantes.images.download, image)
+    names = names_of(stored_chunks(paris, image))
+    frames = cloud.background(request_chunks, nantes, paris, image, names)
     cloud.sleep(5)
     paris.images.update(image, geo_zones='eu-*')
-    cloud.sleep(50)  # The whole transfer would take 40 seconds.
-    assert not nantes.has(image)
-    assert MB / 2 < cloud.environment.network.bytes['paris', 'nantes'] < 5 * MB
+    cloud.wait_for(frames.done)
+    assert frames.result()[0] and not frames.result()[-1]
