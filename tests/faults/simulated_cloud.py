@@ -23,7 +23,6 @@ from studylib.sites import SimulatedSigner
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.manifest import all_chunks
-from glance_geo.core.placement import policy
 from glance_geo.core.topology import Address, node_name
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
@@ -66,32 +65,12 @@ class InlineExecutor(Executor):
 
 @dataclasses.dataclass
 class Image:
-    """An image whose upload was acknowledged.
-
-    :ivar is_deleted: whether any site has acknowledged a deletion
-    :ivar allowed: the sites that any placement of the image has allowed
-    :ivar placement: the placement properties that were acknowledged last;
-        None if a change may have been lost with its site
-    """
+    """An image whose upload was acknowledged."""
 
     id: str
     data: bytes = dataclasses.field(repr=False)
     manifest: bytes = dataclasses.field(repr=False)
     chunks: list[bytes] = dataclasses.field(repr=False)
-    creator: str
-    is_deleted: bool = False
-    allowed: set[str] = dataclasses.field(default_factory=set)
-    placement: dict[str, str] | None = None
-
-    def record_placement(self, properties):
-        self.placement = properties
-        self.allowed |= {
-            site
-            for site, zone in ZONES.items()
-            if policy.decide(
-                properties, self.creator, site, ZONES, zone
-            ).allowed
-        }
 
 
 class Site:
@@ -137,7 +116,6 @@ class Site:
 
     def stop(self):
         """Stop the agent as SIGTERM does."""
-        self.resume()
         self._cloud.network.servers.pop(self.name, None)
         self.agent.stop()
 
@@ -151,20 +129,6 @@ class Site:
         self.process.end()
         # The kernel would release the locks of the open write sessions.
         self.agent.transfers.close()
-
-    def suspend(self):
-        """Suspend the agent as SIGSTOP does."""
-        self._cloud.network.servers.pop(self.name, None)
-        self.process.stall()
-
-    def resume(self):
-        if self.process.stands:
-            self.process.go_on()
-            self._cloud.network.servers[self.name] = self.agent.peer_server
-
-    @property
-    def is_running(self):
-        return self.name in self._cloud.network.servers
 
     # -- what glance-api does ---------------------------------------------
     def create(self, size, **properties):
@@ -184,19 +148,18 @@ class Site:
         ).manifest
         view = self.store.view([id], manifest)
         chunks = [name for names, _ in view.walk(all_chunks) for name in names]
-        image = Image(id, data, manifest, chunks, self.name)
-        image.record_placement(properties)
+        image = Image(id, data, manifest, chunks)
+        self._cloud.images.append(image)
         uploads.record(
             self.records, self.name, id, manifest, size, **properties
         )
-        self._cloud.images.append(image)
         self.agent.sync_service.written()
         return image
 
     def place(self, image, **properties):
         """Replace the placement properties of an image."""
-        image.record_placement(properties)
-        names = {**self.info(image).properties, **properties}
+        info = read_image_info(self.records.get('image', image.id))
+        names = {**info.properties, **properties}
         self._update(
             image,
             {
@@ -210,22 +173,6 @@ class Site:
 
     def rename(self, image, name):
         self._update(image, {'name': name})
-
-    def delete(self, image):
-        image.is_deleted = True
-        self.records.update(
-            'image',
-            image.id,
-            lambda present: {
-                'deletion': {
-                    'status': 'deleted',
-                    'deleted': True,
-                    'deleted_at': self.agent.runtime.clock.time_us(),
-                    'seen': dict(present.context),
-                }
-            },
-        )
-        self.agent.sync_service.written()
 
     def _update(self, image, changes):
         self.records.update('image', image.id, lambda present: changes)
@@ -242,32 +189,16 @@ class Site:
         assert b''.join(pieces) == image.data, f'{image}: wrong data'
 
     # -- observations -----------------------------------------------------
-    def info(self, image):
-        """Return the image as this site sees it; None if unknown or
-        deleted."""
-        record = self.records.get('image', image.id)
-        info = record and read_image_info(record)
-        return None if info is None or info.deleted else info
-
     def has(self, image, chunk_filter=all_chunks):
         """Return True if the chunk store has all the selected chunks."""
         view = self.store.view([image.id], image.manifest)
         present, total, _ = view.chunk_counts(chunk_filter)
         return present == total > 0
 
-    def missing(self, image):
-        """Return the hashes of the chunks that the chunk store lacks."""
-        view = self.store.view([image.id], image.manifest)
-        return set(view.missing(image.chunks))
-
-    def stored_bytes(self, image):
-        return self.store.view([image.id], image.manifest).chunk_counts()[2]
-
 
 class Cloud:
     """Four running sites.
 
-    :ivar sites: the sites that were not switched off for ever
     :ivar images: all images that were created
     """
 
@@ -299,26 +230,8 @@ class Cloud:
                     self.network.cuts.add((other, site.name))
 
     def heal(self):
-        """Repair all links, and resume all suspended agents."""
+        """Repair all links."""
         self.network.cuts.clear()
-        for site in self.sites:
-            site.resume()
-
-    def switch_off_if_drained(self, site):
-        """Retire a draining site and lose its disks, as ``site leave`` does
-        once the drain reports that this is safe."""
-        drain = site.agent.storage.drain
-        drain.begin()  # discards the result of an earlier pass
-        if not self.clock.wait_for(
-            lambda: drain.progress is not None and drain.progress.safe, 5
-        ):
-            return
-        try:
-            drain.leave()
-        except errors.PeerRefused:
-            return
-        site.stop()
-        self.sites.remove(site)
 
 
 @pytest.fixture

@@ -2,20 +2,11 @@
 """Helpers for replica reports."""
 
 from glance_geo.core.records import vectors
-from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.cluster.record_cache import RecordCache
 from glance_geo.replication.monitoring.catalogue import Catalogue
 from glance_geo.replication.replicas.index_pages import ReportCompactor
 from glance_geo.replication.replicas.watcher import ImageWatcher
 from glance_geo.replication.runtime.clock import SystemClock
-
-
-def reported_chunk_counts(site, of):
-    return [
-        resolved_values(r)['holding']['here']
-        for r in site.records.list('holding')
-        if resolved_values(r)['holding']['site'] == of
-    ]
 
 
 def compact_reports(records, node):
