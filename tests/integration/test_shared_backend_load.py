@@ -108,7 +108,9 @@ def test_an_idle_agent_makes_few_requests(start, backend, sites):
     cloud = start(*(f'site{n}' for n in range(sites)), backend=backend)
     first, *_ = cloud
     wait_until_placed(cloud, upload(first), 45)
-    cloud.sleep(45)
+    # New sites publish their network coordinates in the first half of every
+    # ten minutes. Count in the second half.
+    cloud.sleep(330)
     with counted_requests(*cloud) as requests:
         for _ in range(4):
             for node in cloud:
