@@ -4,6 +4,7 @@
 import dataclasses
 import shutil
 import types
+from itertools import cycle, islice
 
 import pytest
 
@@ -19,16 +20,13 @@ from glance_geo.core.records.quarantine import DROPPED, UNAUTHORIZED
 from glance_geo.core.records.record import REMOVED, REVOKED, Creation, Record
 from glance_geo.core.roles import Role
 from glance_geo.operations import metadefs
-from glance_geo.replication.cluster import membership, recovery
+from glance_geo.replication.cluster import membership
 from glance_geo.replication.pki import ca
-from glance_geo.replication.placement import home
-from glance_geo.replication.rpc.messages import PlacementRequest
 from tests.hostile import mutations
 from tests.support.signed_sites import (
     DELETION,
     HONEST,
     STOLEN,
-    TRASH_DAYS,
     Thief,
     cloud,
     data,
@@ -60,38 +58,40 @@ OWNERS_CHANGES = [
     {'prop:geo_zones': prop('eu-*,lyon')},
     {'prop:geo_zones': prop(None)},
 ]
-DAY_US = 86_400_000_000
 
 
 def assert_rejected(cloud, id, changes, kind='image'):
     """Try a change as a local write, and as every kind of forgery."""
     cloud.sync()
     before, thief = cloud.values('paris', id, kind), Thief(cloud)
+    original = cloud.signed('paris', id, kind)
     with forbidden():
         cloud.write(STOLEN, id, changes, kind)
     for writer in (STOLEN, 'paris'):
         for index in range(12):
-            state = thief.changed(
-                cloud.signed('paris', id, kind), changes, writer
-            )
-            thief.send([*thief.forgeries(state)][index])
+            # Each forgery has its own dot, so that none masks the next.
+            state = thief.changed(original, changes, writer)
+            forged = next(islice(thief.forgeries(state), index, None))
+            thief.send(forged, 'paris', 'rennes')
     cloud.converge(*HONEST)
-    for site in HONEST:
-        assert cloud.values(site, id, kind) == before
+    assert cloud.values('nantes', id, kind) == before
+    for site in ('paris', 'rennes'):
         entries = cloud.quarantined(site)
         assert {entry.peer for entry in entries} == {STOLEN}
         assert UNAUTHORIZED in {entry.kind for entry in entries}
 
 
-@pytest.mark.parametrize('site', ['paris', 'rennes'])
-@pytest.mark.parametrize('changes', REPLACEMENTS + OWNERS_CHANGES)
-def test_p10_data_home_and_access_belong_to_the_home(cloud, site, changes):
+@pytest.mark.parametrize(
+    'site, changes',
+    [
+        *zip(cycle(['paris', 'rennes']), REPLACEMENTS + OWNERS_CHANGES),
+        *((STOLEN, changes) for changes in REPLACEMENTS),
+    ],
+)
+def test_p10_data_is_immutable_and_access_belongs_to_the_home(
+    cloud, site, changes
+):
     assert_rejected(cloud, cloud.create(site, RESTRICTED), changes)
-
-
-@pytest.mark.parametrize('changes', REPLACEMENTS)
-def test_p10_an_edge_home_cannot_replace_its_own_data(cloud, changes):
-    assert_rejected(cloud, cloud.create(STOLEN), changes)
 
 
 @pytest.mark.parametrize(
@@ -198,21 +198,16 @@ def test_p10_an_edge_adds_nothing_that_a_revert_cannot_remove(cloud, site):
     assert not cloud['paris'].get('image', image).extra
 
 
-def test_p10_an_edge_home_cannot_remove_a_file_of_another_site(cloud):
-    image = cloud.create(STOLEN)
+def test_p10_an_edge_home_cannot_add_or_remove_files_of_other_sites(cloud):
+    image, thief = cloud.create(STOLEN), Thief(cloud)
     cloud.sync()
     cloud.write('lille', image, {'loc:2': location('file:///a', 'lille')})
     assert_rejected(cloud, image, {'loc:2': REMOVED})
-
-
-def test_p10_an_edge_home_cannot_name_files_of_another_site(cloud):
-    image, thief = cloud.create(STOLEN), Thief(cloud)
-    cloud.sync()
-    file = {'loc:2': location('file:///etc/shadow', 'paris')}
+    file = {'loc:3': location('file:///etc/shadow', 'paris')}
     state = thief.changed(cloud.signed(STOLEN, image), file, 'paris')
     for forged in thief.forgeries(state):
-        thief.send(forged)
-    assert 'loc:2' not in cloud.values('paris', image)
+        thief.send(forged, 'paris')
+    assert 'loc:3' not in cloud.values('paris', image)
 
 
 # -- replays ------------------------------------------------------------------
@@ -475,104 +470,3 @@ def test_p7_a_key_from_another_ca_signs_nothing(cloud):
     thief = Thief(cloud, cloud.issue('paris', Role.CORE, 'false'))
     thief.send(thief.signed(cloud['paris'].get('image', image)), 'rennes')
     assert 'no trusted CA' in cloud.quarantined('rennes')[0].reason
-
-
-# -- recovery -----------------------------------------------------------------
-def test_p10_a_revert_keeps_earlier_and_other_sites_writes(cloud):
-    image = cloud.create('rennes')
-    cloud.sync()
-    cloud.write(STOLEN, image, {'name': 'before the theft'})
-    cloud.sync()
-    before, since = cloud.values('paris', image), cloud['paris'].now_us()
-    evil = {'name': 'evil', 'owner': 'evil', 'tag:stable': REMOVED, 'x': 1}
-    cloud.write(STOLEN, image, evil)
-    planted = cloud.create(STOLEN)
-    cloud.sync(STOLEN, 'rennes')
-    cloud.write('rennes', image, {'owner': 'ops'})
-    cloud.sync()
-    preview = cloud.revert(since).preview()
-    assert cloud.values('paris', image)['name'] == 'evil'
-    report = cloud.revert(since).run()
-    for result in (preview, report):
-        outcomes = sorted(row.outcome for row in result.records)
-        assert outcomes == ['deleted', 'reverted']
-    cloud.converge(*HONEST)
-    assert cloud.values('nantes', image) == {**before, 'owner': 'ops'}
-    assert cloud.values('nantes', planted)['deletion']['deleted']
-    assert membership.revoked(cloud['nantes'].get('site', STOLEN))
-    assert not cloud.revert(since).run().records
-
-
-def test_p10_late_changes_are_reverted_until_readmission(cloud):
-    image = cloud.create('paris')
-    cloud.sync()
-    before, paris = cloud.values('paris', image), cloud['paris']
-    leader = recovery.Recovery(paris, 'paris', TRASH_DAYS)
-    cloud.write(STOLEN, image, {'deletion': DELETION})
-    cloud.send(STOLEN, 'nantes')
-    cloud.revert(paris.now_us()).run()
-    cloud.sync(*HONEST)
-    leader.resume()
-    cloud.converge(*HONEST)
-    assert cloud.values('nantes', image) == before
-    membership.admit(paris, STOLEN, 'paris')
-    membership.reinstate(paris, STOLEN)
-    cloud.sync()
-    cloud.write(STOLEN, image, {'name': 'readmitted'})
-    cloud.sync()
-    leader.resume()
-    assert cloud.values('paris', image)['name'] == 'readmitted'
-
-
-@pytest.mark.parametrize('site', ['paris', 'rennes'])
-def test_p10_forwarded_widening_is_limited_and_reverted(cloud, site):
-    sites = {'prop:geo_policy': prop('sites'), 'prop:geo_sites': prop(STOLEN)}
-    image = cloud.create(site, sites)
-    cloud.sync()
-    before, since = cloud.values(site, image), cloud['paris'].now_us()
-    request = PlacementRequest(image, {'prop:geo_policy': prop('everywhere')})
-    for refused, caller in (
-        (request, 'nantes'),
-        (PlacementRequest(image, {'data': data('b')}), STOLEN),
-        (PlacementRequest(image, {'prop:geo_policy': 1}), STOLEN),
-    ):
-        with pytest.raises(errors.PeerRefused):
-            home.widen(cloud[site], site, refused, caller)
-    home.widen(cloud[site], site, request, STOLEN)
-    cloud.sync()
-    assert cloud.values('nantes', image).items() >= request.changes.items()
-    cloud.revert(since).run()
-    cloud.converge(*HONEST)
-    assert cloud.values('nantes', image) == before
-
-
-def test_p10_an_upload_to_a_queued_image_is_reverted(cloud):
-    image = cloud.create('paris', QUEUED)
-    before, since = cloud.values('paris', image), cloud['paris'].now_us()
-    home.hand_over(cloud['paris'], 'paris', image, STOLEN, Role.EDGE)
-    cloud.sync()
-    cloud.write(STOLEN, image, {'data': data('b')})
-    cloud.sync()
-    cloud.revert(since).run()
-    assert cloud.values('paris', image) == before
-
-
-def test_a_revert_names_the_images_that_left_the_trash(cloud, monkeypatch):
-    image, paris = cloud.create('paris'), cloud['paris']
-    cloud.sync()
-    since = paris.now_us()
-    cloud.write(STOLEN, image, {'deletion': DELETION})
-    cloud.sync()
-    assert not paris.audit.check_index().orphans
-    monkeypatch.setattr(paris, 'now_us', lambda: since + 8 * DAY_US)
-    (result,) = cloud.revert(since).preview().records
-    assert 'from a backup' in result.error
-    monkeypatch.setattr(paris, 'now_us', lambda: since + 31 * DAY_US)
-    recovery.Recovery(paris, 'paris', TRASH_DAYS).resume()
-    report = cloud.revert(since).preview()
-    assert report.expired_before and not report.records
-
-
-def test_only_a_core_site_reverts(cloud):
-    with pytest.raises(errors.ConfigurationInvalid, match='at a core site'):
-        cloud.revert(0, at='rennes')

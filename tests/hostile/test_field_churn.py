@@ -100,10 +100,11 @@ def test_p4_add_remove_cycles_do_not_grow_a_record(circle):
         world.meet(2)
         sizes = []
         for turn in range(4):
-            for n in range(6):
+            for n in range(2):
                 for site in world.sites.values():
                     tenant.site, tenant.api = site, site.api
-                    circle(tenant, f'{turn}-{n}-{site.site}')
+                    for step in range(3):
+                        circle(tenant, f'{turn}-{n}{step}-{site.site}')
                     world.meet()
             settle(world, 2)
             sizes.append(

@@ -3,10 +3,12 @@
 
 import pytest
 
+from glance_geo.core import errors
 from glance_geo.core.records import record, revert
-from glance_geo.core.records.record import ValueRemoval
+from glance_geo.core.records.record import REMOVED, ValueRemoval
+from glance_geo.core.roles import Role
 from glance_geo.db.api import DataAPI, NoAgent
-from glance_geo.replication.cluster import recovery
+from glance_geo.replication.cluster import membership, recovery
 from glance_geo.replication.placement import home
 from glance_geo.replication.rpc.messages import PlacementRequest
 from tests.support.callers import ADMIN
@@ -14,16 +16,16 @@ from tests.support.signed_sites import (
     DELETION,
     HONEST,
     STOLEN,
+    TRASH_DAYS,
     Thief,
     cloud,
+    data,
     prop,
 )
 
 __all__ = ['cloud']
 
-
-def api(cloud, site):
-    return DataAPI(cloud[site], NoAgent())
+DAY_US = 86_400_000_000
 
 
 def begin_theft(cloud):
@@ -31,31 +33,24 @@ def begin_theft(cloud):
     return cloud['paris'].now_us()
 
 
-def claim_rollback(store):
-    old = store.replication.incarnation
-    assert store.rollbacks.detect_rollback({old: 500}, 'paris')
-    store.rollbacks.mark_caught_up()
-
-
-@pytest.mark.parametrize('field', ['deletion'])
-def test_p10_a_mistyped_field_does_not_stop_a_revert(cloud, field):
-    since = begin_theft(cloud)
-    cloud.write(STOLEN, 'A', {field: 1}, 'namespace')
-    cloud.sync()
-    assert not any(row.error for row in cloud.revert(since).run().records)
-
-
-@pytest.mark.parametrize(
-    'kind,field', [('site', 'data'), ('image', 'retired')]
-)
-def test_p10_mistyped_siblings_do_not_stop_a_revert(cloud, kind, field):
-    id = STOLEN if kind == 'site' else cloud.create('paris')
+def test_p10_mistyped_fields_do_not_stop_a_revert(cloud):
+    image = cloud.create('paris')
     since, thief = begin_theft(cloud), Thief(cloud)
-    state = thief.changed(cloud.signed(STOLEN, id, kind), {field: 1})
-    (((name, n), value),) = state.fields[field].items()
-    state.fields[field][name, n - 1] = value
-    thief.send(thief.signed(state), 'paris')
+    cloud.write(STOLEN, 'A', {'deletion': 1}, 'namespace')
+    api = DataAPI(cloud[STOLEN], NoAgent())
+    api.metadef_resource_type_create(ADMIN, {'name': 'B', 'protected': False})
+    cloud.sync()
+    for kind, id, field in (
+        ('site', STOLEN, 'data'),
+        ('image', image, 'retired'),
+    ):
+        state = thief.changed(cloud.signed(STOLEN, id, kind), {field: 1})
+        (((name, n), value),) = state.fields[field].items()
+        state.fields[field][name, n - 1] = value
+        thief.send(thief.signed(state), 'paris')
     assert not any(row.error for row in cloud.revert(since).run().records)
+    api = DataAPI(cloud['paris'], NoAgent())
+    assert api.metadef_resource_type_get_all(ADMIN) == []
 
 
 def test_p10_a_write_cannot_be_anonymous(cloud):
@@ -70,18 +65,6 @@ def test_p10_a_write_cannot_be_anonymous(cloud):
     )
     cloud.revert(since).run()
     assert cloud.values('paris', image)['name'] == 'debian'
-
-
-def test_p10_a_late_change_does_not_restore_a_planted_image(cloud):
-    since = begin_theft(cloud)
-    image = cloud.create(STOLEN)
-    cloud.sync()
-    cloud.write(STOLEN, image, {'deletion': {'deleted': False}})
-    cloud.send(STOLEN, 'nantes')
-    cloud.revert(since).run()
-    cloud.sync(*HONEST)
-    recovery.Recovery(cloud['paris'], 'paris', 7).resume()
-    assert revert.is_deleted(cloud['paris'].get('image', image))
 
 
 def test_a_deletion_by_another_site_is_kept(cloud):
@@ -142,48 +125,128 @@ def test_p7_a_revert_keeps_a_restriction_if_the_original_is_unknown(cloud):
     )
 
 
-def test_a_planted_resource_type_is_deleted(cloud):
-    since = begin_theft(cloud)
-    api(cloud, STOLEN).metadef_resource_type_create(
-        ADMIN, {'name': 'Evil', 'protected': False}
-    )
+def test_p10_a_revert_keeps_earlier_and_other_sites_writes(cloud):
+    image = cloud.create('rennes')
     cloud.sync()
+    cloud.write(STOLEN, image, {'name': 'before the theft'})
+    cloud.sync()
+    before, since = cloud.values('paris', image), cloud['paris'].now_us()
+    evil = {'name': 'evil', 'owner': 'evil', 'tag:stable': REMOVED, 'x': 1}
+    cloud.write(STOLEN, image, evil)
+    planted = cloud.create(STOLEN)
+    cloud.sync(STOLEN, 'rennes')
+    cloud.write('rennes', image, {'owner': 'ops'})
+    cloud.sync()
+    preview = cloud.revert(since).preview()
+    assert cloud.values('paris', image)['name'] == 'evil'
+    report = cloud.revert(since).run()
+    for result in (preview, report):
+        outcomes = sorted(row.outcome for row in result.records)
+        assert outcomes == ['deleted', 'reverted']
+    cloud.converge(*HONEST)
+    assert cloud.values('nantes', image) == {**before, 'owner': 'ops'}
+    assert cloud.values('nantes', planted)['deletion']['deleted']
+    assert membership.revoked(cloud['nantes'].get('site', STOLEN))
+    assert not cloud.revert(since).run().records
+
+
+def test_p10_late_changes_are_reverted_until_readmission(cloud):
+    image = cloud.create('paris')
+    cloud.sync()
+    before, paris = cloud.values('paris', image), cloud['paris']
+    leader = recovery.Recovery(paris, 'paris', TRASH_DAYS)
+    since, planted = paris.now_us(), cloud.create(STOLEN)
+    cloud.sync()
+    cloud.write(STOLEN, image, {'deletion': DELETION})
+    cloud.write(STOLEN, planted, {'deletion': {'deleted': False}})
+    cloud.send(STOLEN, 'nantes')
     cloud.revert(since).run()
-    assert api(cloud, 'paris').metadef_resource_type_get_all(ADMIN) == []
+    cloud.sync(*HONEST)
+    leader.resume()
+    cloud.converge(*HONEST)
+    assert cloud.values('nantes', image) == before
+    assert revert.is_deleted(paris.get('image', planted))
+    membership.admit(paris, STOLEN, 'paris')
+    membership.reinstate(paris, STOLEN)
+    cloud.sync()
+    cloud.write(STOLEN, image, {'name': 'readmitted'})
+    cloud.sync()
+    leader.resume()
+    assert cloud.values('paris', image)['name'] == 'readmitted'
 
 
 @pytest.mark.parametrize('site', ['paris', 'rennes'])
-def test_p10_a_false_rollback_does_not_hide_a_forwarded_change(cloud, site):
-    image = cloud.create(
-        site,
-        {'prop:geo_policy': prop('sites'), 'prop:geo_sites': prop(STOLEN)},
-    )
-    since = begin_theft(cloud)
-    home.widen(
-        cloud[site],
-        site,
-        PlacementRequest(image, {'prop:geo_policy': prop('everywhere')}),
-        STOLEN,
-    )
+def test_p10_forwarded_widening_is_limited_and_reverted(cloud, site):
+    sites = {'prop:geo_policy': prop('sites'), 'prop:geo_sites': prop(STOLEN)}
+    image = cloud.create(site, sites)
     cloud.sync()
-    claim_rollback(cloud[site])
+    before, since = cloud.values(site, image), cloud['paris'].now_us()
+    request = PlacementRequest(image, {'prop:geo_policy': prop('everywhere')})
+    for refused, caller in (
+        (request, 'nantes'),
+        (PlacementRequest(image, {'data': data('b')}), STOLEN),
+        (PlacementRequest(image, {'prop:geo_policy': 1}), STOLEN),
+    ):
+        with pytest.raises(errors.PeerRefused):
+            home.widen(cloud[site], site, refused, caller)
+    home.widen(cloud[site], site, request, STOLEN)
+    cloud.sync()
+    # After a false rollback, the home reissues its writes. That hides nothing.
+    rollbacks = cloud[site].rollbacks
+    assert rollbacks.detect_rollback(
+        {cloud[site].replication.incarnation: 500}, 'paris'
+    )
+    rollbacks.mark_caught_up()
+    cloud.sync()
+    assert cloud.values('nantes', image).items() >= request.changes.items()
+    cloud.revert(since).run()
+    cloud.converge(*HONEST)
+    assert cloud.values('nantes', image) == before
+
+
+def test_p10_an_upload_to_a_queued_image_is_reverted(cloud):
+    image = cloud.create(
+        'paris', {'data': {'status': 'queued'}, 'loc:1': REMOVED}
+    )
+    before, since = cloud.values('paris', image), cloud['paris'].now_us()
+    home.hand_over(cloud['paris'], 'paris', image, STOLEN, Role.EDGE)
+    cloud.sync()
+    cloud.write(STOLEN, image, {'data': data('b')})
     cloud.sync()
     cloud.revert(since).run()
-    assert cloud.values('paris', image)['prop:geo_policy'] == prop('sites')
+    assert cloud.values('paris', image) == before
+
+
+def test_a_revert_names_the_images_that_left_the_trash(cloud, monkeypatch):
+    image, paris = cloud.create('paris'), cloud['paris']
+    cloud.sync()
+    since = paris.now_us()
+    cloud.write(STOLEN, image, {'deletion': DELETION})
+    cloud.sync()
+    assert not paris.audit.check_index().orphans
+    monkeypatch.setattr(paris, 'now_us', lambda: since + 8 * DAY_US)
+    (result,) = cloud.revert(since).preview().records
+    assert 'from a backup' in result.error
+    monkeypatch.setattr(paris, 'now_us', lambda: since + 31 * DAY_US)
+    recovery.Recovery(paris, 'paris', TRASH_DAYS).resume()
+    report = cloud.revert(since).preview()
+    assert report.expired_before and not report.records
+
+
+def test_only_a_core_site_reverts(cloud):
+    with pytest.raises(errors.ConfigurationInvalid, match='at a core site'):
+        cloud.revert(0, at='rennes')
 
 
 def test_p10_a_false_rollback_does_not_make_a_revert_erase_data(cloud):
-    image = cloud.create(
-        'rennes',
-        {'prop:geo_policy': prop('sites'), 'prop:geo_sites': prop(STOLEN)},
+    since, rennes = begin_theft(cloud), cloud['rennes']
+    image = cloud.create('rennes', {'prop:geo_policy': prop('local')})
+    widening = {'prop:geo_policy': prop('everywhere'), 'requested_by': STOLEN}
+    cloud.write('rennes', image, widening)
+    rennes.rollbacks.detect_rollback(
+        {rennes.replication.incarnation: 500}, 'paris'
     )
-    since = cloud['paris'].now_us()
-    cloud.write(
-        'rennes',
-        image,
-        {'prop:geo_policy': prop('everywhere'), 'requested_by': STOLEN},
-    )
-    claim_rollback(cloud['rennes'])
+    rennes.rollbacks.mark_caught_up()
     cloud.sync()
     cloud.revert(since).run()
     assert 'data' in cloud.values('paris', image)

@@ -2,7 +2,6 @@
 """A deleting site cannot shorten or bypass the trash of other sites (P10)."""
 
 import dataclasses
-import types
 
 import pytest
 from geolab import uploads
@@ -13,12 +12,10 @@ from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records import deletion_markers
 from glance_geo.core.records.record import REMOVED, DeletionReceipt, Keepers
 from glance_geo.core.records.trash import is_kept
-from glance_geo.core.status import AgentStatus
 from glance_geo.db import api
 from glance_geo.operations import referenced_data, trash
 from glance_geo.replication.cluster.recovery import Recovery
 from glance_geo.replication.replicas.maintenance import InterruptedDeletions
-from glance_geo.replication.replicas.trash import TrashMonitor
 from glance_geo.replication.runtime.clock import SystemClock
 from tests.support.callers import ADMIN
 from tests.support.conflicts import ID, delayed_deletion, scrub
@@ -34,8 +31,7 @@ from tests.support.signed_sites import (
 
 __all__ = ['cloud']
 
-HOUR_US = 3_600_000_000
-DAY_US = 24 * HOUR_US
+DAY_US = 86_400_000_000
 
 
 def create(cloud, home, **fields):
@@ -130,13 +126,14 @@ def test_p10_a_false_name_or_receipt_releases_nothing(cloud, home, writer):
     assert cloud.signed('paris', ID).receipt is None
 
 
-def test_p10_a_rewritten_deletion_keeps_its_receipt(cloud):
-    create(cloud, 'paris')
-    delete(cloud, STOLEN)
-    receipt = cloud['paris'].get('image', ID).receipt
-    for site in (STOLEN, 'paris'):
+def test_p10_an_old_purge_or_a_rewritten_deletion_releases_nothing(cloud):
+    create(cloud, 'paris', purged=True)
+    receipts = set()
+    for site in (STOLEN, STOLEN, 'paris'):
         delete(cloud, site)
-        assert cloud['paris'].get('image', ID).receipt == receipt
+        assert keepers(cloud) == {'paris'}
+        receipts.add(cloud['paris'].get('image', ID).receipt)
+    assert len(receipts) == 1
 
 
 @pytest.mark.parametrize('home', ['paris', STOLEN])
@@ -212,12 +209,6 @@ def test_p10_only_a_core_site_purges_at_other_sites(cloud):
         assert keepers(cloud) == rest
 
 
-def test_p10_an_old_purge_does_not_apply_to_a_new_deletion(cloud):
-    create(cloud, 'paris', purged=True)
-    delete(cloud, STOLEN)
-    assert keepers(cloud) == {'paris'}
-
-
 def test_the_home_restores_properties_and_tags(cloud):
     create(cloud, 'rennes')
     stolen = glance(cloud[STOLEN])
@@ -236,28 +227,24 @@ def test_the_home_restores_properties_and_tags(cloud):
 
 
 @pytest.mark.parametrize('end', ['time', 'undeletion', 'purge'])
-def test_p9_a_mass_deletion_is_reported_until_it_ends(cloud, end):
-    paris = cloud['paris']
-    clock = types.SimpleNamespace(time_us=lambda: paris.now_us())
-    monitor = TrashMonitor(clock, 'paris', paris, TRASH_DAYS, 2)
+def test_p9_a_mass_deletion_is_reported_until_it_ends(make_cloud, end):
+    paris, lyon = sites = make_cloud(
+        'paris', 'lyon', edge=['lyon'], deletion_alert_threshold=2
+    )
 
-    def warnings():
-        cloud.sync()
-        for record in paris.list('image'):
-            monitor.image_changed(record, read_image_info(record))
-        status = AgentStatus('paris', trash=monitor.status())
-        return [problem.text for problem in health.find_problems(status)]
+    def is_reported():
+        sites.sleep(5)
+        problems = health.find_problems(paris.status())
+        return any('site lyon deleted 2 images' in p.text for p in problems)
 
-    for site in ('rennes', STOLEN, STOLEN):
-        image = cloud.create('paris')
-        assert not warnings()
-        uploads.delete(cloud[site], image)
-    (warning,) = warnings()
-    assert warning.startswith(f'site {STOLEN} deleted 2 images')
+    for image in [paris.images.create(b'data') for _ in range(2)]:
+        assert not is_reported()
+        lyon.images.delete(image)
+    assert is_reported()
     if end == 'time':
-        advance(paris, HOUR_US)
+        paris.clock_error = lyon.clock_error = 3600
     elif end == 'undeletion':
-        cloud.write('paris', image, {'deletion': REMOVED})
+        paris.records.update('image', image, lambda _: {'deletion': REMOVED})
     else:
-        trash.purge(paris, image, TRASH_DAYS)
-    assert not warnings()
+        paris.run('trash', 'purge', image)
+    assert not is_reported()

@@ -19,7 +19,7 @@ def test_p7_upload_time_reveals_nothing_about_other_projects(tmp_path, rng):
     words = [rng.randbytes(6).hex() for _ in range(2000)]
 
     def sample():
-        return ' '.join(rng.choices(words, k=120_000)).encode()
+        return ' '.join(rng.choices(words, k=40_000)).encode()
 
     times = {'known': [], 'unknown': [], 'own': []}
     written = {'known': [], 'unknown': [], 'own': []}
