@@ -1,59 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Fixtures for a victim site, an honest site and a hostile site."""
+"""Fixtures for the victim paris, the honest rennes and the hostile nantes."""
 
 import contextlib
 
 import pytest
 
-from glance_geo.replication.pki import ca
-from glance_geo.replication.rpc.limits import Limits
-from tests.hostile import members
-from tests.hostile.sites import Site
-
-met = members.met  # a fixture
-
 
 @pytest.fixture
-def authority(tmp_path):
-    ca.create_authority(tmp_path / 'ca')
-    return tmp_path / 'ca'
+def byzantine(make_cloud):
+    """A cloud in which only paris talks to nantes.
 
-
-@pytest.fixture
-def make(tmp_path, authority):
-    """Return a factory of sites that are stopped after the test."""
-    created = []
-
-    def one(name, limits=None):
-        site = Site(name, tmp_path, authority)
-        site.limits = limits or Limits()
-        created.append(site)
-        return site
-
-    yield one
-    for site in created:
-        site.stop()
-
-
-@pytest.fixture
-def sites(make):
-    """The victim, an honest site, and a hostile site that has keys but no
-    agent.
+    Stability rounds are frequent, because many attacks aim at them.
     """
-    victim, honest, hostile = (
-        make(name) for name in ('paris', 'rennes', 'nantes')
-    )
-    victim.serve()
-    honest.serve()
-    victim.connect([honest])
-    honest.connect([victim])
-    victim.run()
-    honest.run()
-    return victim, honest, hostile
+    cloud = make_cloud(tombstone_gc_interval=10)
+    _, rennes, nantes = cloud
+    cloud.cut(rennes, nantes)
+    return cloud
 
 
 @pytest.fixture
 def opened():
     """Return a function that keeps a connection open until the test ends."""
     with contextlib.ExitStack() as stack:
-        yield lambda connected: stack.enter_context(connected)
+        yield stack.enter_context

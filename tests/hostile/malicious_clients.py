@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Malicious clients that tie up a server. The caller keeps each connection
 open.
+
+Each attack takes a client's TLS context and the node to attack.
 """
 
 import contextlib
@@ -8,45 +10,51 @@ import socket
 import ssl
 import threading
 
+from glance_geo.core.topology import parse_address
+from glance_geo.replication.pki.tls import create_context
 from glance_geo.replication.rpc import framing
-from tests.support.agents import IMAGE
+from tests.cloud.replicas import stored_chunks
+from tests.support.chunks import IMAGE
+from tests.support.packs import names_of
 
 _SMALL_BUFFER = 4096
 
 
-def silent(site, port):
+def tls_context(keys, purpose=ssl.Purpose.SERVER_AUTH):
+    """Return a TLS context with the keys in a directory."""
+    files = (str(keys / name) for name in ('ca.crt', 'site.crt', 'site.key'))
+    return create_context(purpose, *files)
+
+
+def silent(tls, victim):
     """Connect and send nothing."""
-    return socket.create_connection(('127.0.0.1', port))
+    return socket.create_connection(parse_address(victim.address))
 
 
-def half_handshake(site, port):
+def half_handshake(tls, victim):
     """Stop in the middle of the TLS ClientHello."""
     hello = ssl.MemoryBIO()
-    shaking = site.context(ssl.Purpose.SERVER_AUTH).wrap_bio(
-        ssl.MemoryBIO(), hello, server_hostname='127.0.0.1'
-    )
+    shaking = tls.wrap_bio(ssl.MemoryBIO(), hello, server_hostname='127.0.0.1')
     with contextlib.suppress(ssl.SSLWantReadError):
         shaking.do_handshake()
-    connected = silent(site, port)
+    connected = silent(tls, victim)
     connected.sendall(hello.read()[:100])
     return connected
 
 
-def plain(site, port):
+def plain(tls, victim):
     """Send plain HTTP instead of TLS."""
-    connected = silent(site, port)
+    connected = silent(tls, victim)
     connected.sendall(b'POST /v1/hint HTTP/1.1\r\n')
     return connected
 
 
-def idle(site, port):
+def idle(tls, victim):
     """Complete the handshake with a valid certificate and send no request."""
     raw = socket.socket()
     raw.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _SMALL_BUFFER)
-    raw.connect(('127.0.0.1', port))
-    return site.context(ssl.Purpose.SERVER_AUTH).wrap_socket(
-        raw, server_hostname='127.0.0.1'
-    )
+    raw.connect(parse_address(victim.address))
+    return tls.wrap_socket(raw, server_hostname='127.0.0.1')
 
 
 def request(path, document, length=None):
@@ -57,42 +65,45 @@ def request(path, document, length=None):
     ).encode() + body
 
 
-def header(site, port):
+def header(tls, victim):
     """Stop in the middle of the request headers."""
-    connected = idle(site, port)
+    connected = idle(tls, victim)
     connected.sendall(b'POST /v1/records HTTP/1.1\r\nhost: x\r\nx-drip: ')
     return connected
 
 
-def body(site, port):
+def body(tls, victim):
     """Stop in the middle of the request body."""
-    connected = idle(site, port)
+    connected = idle(tls, victim)
     connected.sendall(request('/v1/records', {'vector': {}}, 1_000_000))
     return connected
 
 
-def bits(site, port, manifest, names):
-    """Request chunks and never read the response."""
-    connected = idle(site, port)
+def chunks(tls, victim):
+    """Request the chunks of ``IMAGE`` and never read the response."""
+    view = stored_chunks(victim, IMAGE)
+    (reference,) = victim.store.refs.all()
+    names = names_of(view) * 4
+    connected = idle(tls, victim)
     connected.sendall(
         request(
             '/v1/chunks',
-            {'image': IMAGE, 'manifest': manifest, 'names': names},
+            {'image': IMAGE, 'manifest': reference.manifest, 'names': names},
         )
     )
     return connected
 
 
-def records(site, port):
+def records(tls, victim):
     """Request all records and never read the response."""
-    connected = idle(site, port)
+    connected = idle(tls, victim)
     connected.sendall(request('/v1/records', {'vector': {}}))
     return connected
 
 
-def digests(site, port):
+def digests(tls, victim):
     """Request digests, which are slow to compute."""
-    connected = idle(site, port)
+    connected = idle(tls, victim)
     connected.sendall(request('/v1/digest', {}))
     return connected
 
@@ -115,6 +126,8 @@ class Dripper:
         self._every = every
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
+
+    def __enter__(self):
         self._thread.start()
 
     def _run(self):
@@ -122,6 +135,6 @@ class Dripper:
             while not self._stopping.wait(self._every):
                 self._step()
 
-    def stop(self):
+    def __exit__(self, *error):
         self._stopping.set()
         self._thread.join()

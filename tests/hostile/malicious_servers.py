@@ -6,7 +6,6 @@ import functools
 import itertools
 import select
 import socket
-import ssl
 import threading
 import time
 import zlib
@@ -131,9 +130,8 @@ ALL = (
 class Node:
     """A server that handles every connection with the same function."""
 
-    def __init__(self, site, answer):
-        self.name = site.name
-        self._tls = site.context(ssl.Purpose.CLIENT_AUTH)
+    def __init__(self, tls, answer):
+        self._tls = tls
         self._answer = answer
         self._connections = []
         self._listener = socket.socket()

@@ -4,17 +4,21 @@ response.
 """
 
 import msgpack
-import pytest
-import webob
 
 from glance_geo.core import errors
-from glance_geo.core.records import codec
-from glance_geo.core.records.record import SignedVersion
-from glance_geo.db import api
+from glance_geo.core.records import codec, validation
+from glance_geo.core.records.pages import RecordPage
+from glance_geo.core.records.record import (
+    Creation,
+    Record,
+    Sibling,
+    SignedVersion,
+)
 from glance_geo.replication.rpc import framing
-from tests.hostile import mutations, ordinary, sites
+from tests.hostile import mutations, ordinary
 
-OWN = '0' * 8 + ordinary.IMAGE[8:]
+# Long enough for one periodic pull from each peer.
+PULL_SECONDS = 11
 _FRAMES = {
     'nothing': b'',
     'bytes': b'\1x',
@@ -34,121 +38,79 @@ def frames_in(body):
     return list(reader), reader.last
 
 
-class _Lying:
-    """A wrapper of the peer API that records requests and forges responses.
-
-    :param honest: the real peer API
-    """
-
-    def __init__(self, honest, site):
-        self._honest, self._site = honest, site
-
-    def __getattr__(self, name):
-        return getattr(self._honest, name)
-
-    def __call__(self, environ, start_response):
-        request = webob.Request(environ)
-        body, path = request.body, request.path_info
-        response = request.get_response(self._honest)
-        if response.status_code < 300:
-            document = msgpack.unpackb(body, strict_map_key=False)
-            self._site.heard[path, *sorted(document, key=str)] = (
-                document,
-                response.body,
-            )
-            if path in self._site.lies:
-                response.body = self._site.lies[path](response.body)
-        return response(environ, start_response)
+def incarnation(node):
+    return node.records.replication.incarnation
 
 
-class Site(sites.Site):
-    """A site with a SQLite database and a data API.
-
-    :ivar heard: the last request and honest response, by path and request keys
-    :ivar lies: by path, a function that turns an honest response into a forged
-        one
-    """
-
-    def __init__(self, name, folder, authority):
-        super().__init__(name, folder, authority)
-        self.heard, self.lies = {}, {}
-        self.open()
-
-    def open(self):
-        self.data_api = api.load(
-            f'sqlite:///{self.folder}/metadata.db',
-            site=self.name,
-            keys=self.records.keys,
-        )
-        self.records = self.data_api.records
-
-    def connect(self, peers):
-        super().connect(peers)
-        self.agent.peer_server = _Lying(self.agent.peer_server, self)
-
-    def close(self):
-        self.stop()
-        self.data_api.close()
+def vector_of(node):
+    return node.records.replication.vector()
 
 
-def exchange(sync):
-    """Run a pull, notification, gossip and audit with a peer; return whether
-    they succeeded.
-    """
-    sync.pull_soon()
-    sync.notify_soon()
-    sync.maintenance._round_due = 0
-    sync.maintenance._audit_due = 0
-    return sync.attempt()
+def sync_error(node, peer):
+    """Return why a node's last exchange with a peer failed, or ''."""
+    (status,) = (p for p in node.status().peers if p.site == peer.site)
+    return status.error or ''
 
 
-def assert_healthy(victim, honest, number):
-    """Assert that the victim still syncs, runs maintenance and serves
-    users.
-    """
-    for source, other in ((honest, victim), (victim, honest)):
-        id = f'{number:08x}-{source.name.ljust(4, "x")[:4]}'
-        source.records.create('image', id, lambda present: {'name': 'new'})
-        assert exchange(other.agent.syncs[source.name]), (
-            other.agent.peer_table[source.name].error
-        )
-        assert other.records.get('image', id), f'{id} does not come'
-    ordinary.run_maintenance(victim.agent)
-    ordinary.read_all(victim.data_api)
-    reopened = api.load(f'sqlite:///{victim.folder}/metadata.db', site='paris')
-    ordinary.read_all(reopened)
-    assert (
-        reopened.records.replication.incarnation
-        == victim.records.replication.incarnation
+def quarantine_reasons(node, key):
+    """Return why a node has quarantined what nantes sent under a key."""
+    return ' '.join(
+        entry.reason
+        for entry in node.status().quarantined
+        if (entry.peer, entry.key) == ('nantes', key)
     )
-    assert reopened.image_get(ordinary.USER, OWN)['name'] == 'own'
-    reopened.close()
 
 
-@pytest.fixture
-def met(tmp_path, authority):
-    """The victim, an honest site and a Byzantine site, after a full sync."""
-    created = [
-        Site(name, tmp_path, authority)
-        for name in ('paris', 'rennes', 'nantes')
-    ]
-    for site in created:
-        site.serve()
-    for site in created:
-        site.connect([peer for peer in created if peer is not site])
-        site.agent.contacts.publisher.announce()
-    ordinary.write_all_kinds(created[2].data_api, 'nantes')
-    created[0].data_api.image_create(
-        ordinary.ADMIN,
-        {'id': OWN, 'name': 'own', 'status': 'queued', 'owner': 'two'},
+def assert_healthy(cloud):
+    """Assert that paris still syncs with rennes and serves its users."""
+    paris, rennes, _ = cloud
+    for source, target in ((rennes, paris), (paris, rennes)):
+        image = source.images.create()
+        cloud.wait_for(lambda t=target, i=image: t.records.get('image', i))
+    assert not sync_error(paris, rennes)
+    ordinary.read_all(paris.api.db)
+
+
+def inject_records(liar, *forged, vector=lambda honest: honest):
+    """Make a site add records to its pages, and rewrite their vector."""
+    cache = liar.agent.record_handlers._sent_vectors
+    requested = []
+
+    def decode_request(request):
+        requested.append(type(cache).decode_request(cache, request))
+        return requested[-1]
+
+    def lie(body):
+        honest_frames, last = frames_in(body)
+        honest, _, _ = validation.parse_page_trailer(
+            framing.unpack(last), requested[-1]
+        )
+        trailer = RecordPage(vector(honest)).trailer(requested[-1])
+        return frames([*honest_frames, *forged], framing.pack(trailer))
+
+    forged = [signed(liar, frame) for frame in forged]
+    cache.decode_request = decode_request
+    liar.tamper['/v1/records'] = lie
+
+
+def withhold_records(node):
+    """Make a site answer every pull with an empty last page."""
+    page = frames([], framing.pack([{}, None, None]))
+    node.tamper['/v1/records'] = lambda honest: page
+
+
+def written(liar, kind, id, fields, seen=()):
+    """Return an encoded record, as if it were a site's next write."""
+    dot = incarnation(liar), vector_of(liar)[incarnation(liar)] + 1
+    return codec.encode(
+        Record(
+            kind,
+            id,
+            Creation(7, liar.site, 'n') if kind == 'image' else None,
+            dict([*seen, dot]),
+            {name: {dot: Sibling(1 << 50, v)} for name, v in fields.items()},
+        )
     )
-    for site in created:
-        for sync in site.agent.syncs.values():
-            exchange(sync)
-            assert sync.peer.error is None
-    yield created
-    for site in created:
-        site.close()
 
 
 def signed(site, frame):

@@ -1,20 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A typical workload: writes of every record kind, user reads and agent
-maintenance.
-"""
+"""A typical workload: writes of every record kind, and the reads of users."""
 
 import datetime
 import json
-from types import SimpleNamespace
 
-from glance_geo.cmd import prefetch as commands
 from glance_geo.core.replicas.model import Replica
-from glance_geo.core.status import to_document
-from glance_geo.operations import prefetch_status
-from glance_geo.replication.cluster import retirement
 from glance_geo.replication.replicas.reporter import ReplicaReporter
 from glance_geo.replication.runtime.clock import SystemClock
-from glance_geo.replication.sync import gc
 from tests.support.callers import ADMIN, caller
 
 USER = caller('two')
@@ -214,27 +206,3 @@ def read_all(data_api):
             data_api.metadef_resource_type_association_get_all_by_namespace,
         ):
             as_json(get_all(ADMIN, space['namespace']))
-
-
-def run_maintenance(agent):
-    """Run the agent's background tasks once and return its status as JSON."""
-    records = agent._records
-    agent.storage.watcher.run_once()
-    gc.collect_tombstones(
-        records, agent.peer_table.members(), 0, agent.sync_service.tombstones
-    )
-    gc.collect_field_tombstones(
-        records, agent.site, agent.peer_table.members()
-    )
-    gc.prune_siblings(
-        records, agent.site, agent.peer_table.members(), agent.runtime.random
-    )
-    retirement.find_sole_replicas(records, 'nantes')
-    agent.contacts.publisher.announce()
-    agent.contacts.admission._read_at = float('-inf')
-    agent.contacts.admission.is_trusted('nobody')
-    agent.storage.placement.reconcile()
-    calls = SimpleNamespace(call=agent.local_server._dispatch)
-    result, _ = prefetch_status.get_status(records, calls)
-    as_json([commands._make_detail_row(each) for each in result])
-    return as_json(to_document(agent.status()))

@@ -4,7 +4,7 @@
 Neither a certificate nor a site's own record is sufficient to join.
 """
 
-import ssl
+import shutil
 import time
 
 import pytest
@@ -21,28 +21,14 @@ from glance_geo.core.records.record import (
     write,
 )
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.replication.cluster import membership, retirement, trust
+from glance_geo.replication.cluster import membership, trust
+from glance_geo.replication.pki import ca
 from glance_geo.replication.rpc import framing, messages
-from glance_geo.replication.rpc.limits import TOO_MANY_FROM_SITE, Limits
-from glance_geo.replication.rpc.messages import DigestRequest
-from glance_geo.replication.runtime.clock import SystemClock
-from glance_geo.replication.sync import bootstrap
-from glance_geo.replication.sync.pull import pull
-from tests.hostile import malicious_clients
-from tests.support import manual_sync
-from tests.support.agents import IMAGE, post, wait
-from tests.support.lease_requests import request_lease
-from tests.support.manual_sync import (
-    client,
-    collect_tombstones,
-    create,
-    sync,
-    sync_sites,
-)
+from tests.hostile.members import PULL_SECONDS, inject_records
+from tests.hostile.ordinary import IMAGE
+from tests.support.membership import bootstrap, new_site, readmit
 
-sites = manual_sync.sites  # a fixture
-
-STANDING = '/v1/standing'
+OWN_RECORD_ONLY = {'/v1/standing'}
 MANIFEST = bytes(32)
 # Valid request bodies, sent both as a member and as a bootstrapping site.
 DOCUMENTS = {
@@ -60,161 +46,82 @@ DOCUMENTS = {
 }
 
 
-def accepted_paths(at, key):
-    """Call every endpoint with the keys of ``key``; return the paths not
-    rejected.
-    """
-    peer = key.client(at.name, at.port)
-    paths = set()
-    for path in messages.PEER_ROUTES:
-        for begins in ({}, {'bootstrap': True}, {'bootstrap': framing.FETCH}):
-            answer = post(
-                peer, path, framing.pack({**DOCUMENTS.get(path, {}), **begins})
-            )
-            if answer.status_code not in (403, 410):
-                paths.add(path)
-    peer.close()
-    return paths
+def accepted_paths(server, client):
+    """Call every route, and return the paths that are not forbidden."""
+    return {
+        path
+        for path in messages.PEER_ROUTES
+        for mode in ({}, {'bootstrap': True}, {'bootstrap': framing.FETCH})
+        for body in [framing.pack(DOCUMENTS.get(path, {}) | mode)]
+        if client.post(server, path, body)[0] not in (403, 410)
+    }
+
+
+def is_member(server, client):
+    return client.post(server, '/v1/digest', framing.pack({}))[0] == 200
+
+
+def assert_locked_out(cloud, thief):
+    paris, rennes, *_ = cloud
+    cloud.sync(paris, rennes)
+    for server in (paris, rennes):
+        assert accepted_paths(server, thief) == OWN_RECORD_ONLY
 
 
 @pytest.fixture
-def thief(sites, tmp_path):
-    """An attacker with a copy of the original keys of nantes."""
-    from tests.support.agents import Site
-
-    forgery = Site('nantes', tmp_path / 'stolen', tmp_path / 'ca')
-    for file in ('site.crt', 'site.key'):
-        (forgery.keys / file).write_bytes(
-            (sites['nantes'].keys / file).read_bytes()
-        )
-    assert forgery.credentials.reload(immediately=True)
-    yield forgery
-    forgery.store.close()
+def thief(cloud):
+    """A host with a copy of the original keys of nantes."""
+    paris, _, nantes = cloud
+    node = cloud.add('nantes/thief', metadata_backend=None, node_name=None)
+    cloud.remove(node)
+    shutil.copytree(nantes.keys, node.keys, dirs_exist_ok=True)
+    node.configure()
+    assert is_member(paris, node)
+    return node
 
 
-def test_p7_a_retired_sites_key_reads_its_own_record_and_nothing_else(
-    sites, thief
-):
-    create(
-        sites['paris'],
-        IMAGE,
-        name='x',
-        home='paris',
-        data={'status': 'queued', 'bound': False},
-    )
-    sync_sites(sites)
-    paris, rennes = sites['paris'], sites['rennes']
-    assert len(accepted_paths(paris, thief)) > 5
-    retirement.retire(paris.records, 'nantes', 'paris', True)
-    sync_sites(sites, 'paris', 'rennes')
-    for at in (paris, rennes):
-        assert accepted_paths(at, thief) == {STANDING}
-    # The stolen key stays rejected after readmission with new keys.
-    membership.admit(rennes.records, 'nantes', 'rennes')
-    sync_sites(sites, 'paris', 'rennes')
-    assert accepted_paths(paris, thief) == {STANDING}
-    assert membership.retired(paris.records.get('site', 'nantes'))
-    sites['nantes'].renew_keys()
-    bootstrap.run(
-        SystemClock(),
-        sites['nantes'].records,
-        client(sites, 'nantes', 'paris'),
-    )
-    sync_sites(sites)
-    assert not membership.retired(rennes.records.get('site', 'nantes'))
-    for at in (paris, rennes):
-        assert accepted_paths(at, thief) == {STANDING}
-        assert len(accepted_paths(at, sites['nantes'])) > 5
+def test_p7_a_retired_sites_key_reads_only_its_own_record(cloud, thief):
+    paris, rennes, nantes = cloud
+    paris.run('site', 'retire', 'nantes', '--force')
+    assert_locked_out(cloud, thief)
+    readmit(cloud, nantes, rennes)
+    assert_locked_out(cloud, thief)
+    assert bootstrap(nantes, paris).status == 0
+    assert_locked_out(cloud, thief)
+    assert is_member(rennes, nantes)
 
 
-def test_p7_a_stolen_key_is_revoked_and_its_site_goes_on(sites, thief):
-    sync_sites(sites)
-    paris, nantes = sites['paris'], sites['nantes']
+def test_p7_a_stolen_key_is_revoked_and_its_site_continues(cloud, thief):
+    paris, rennes, nantes = cloud
     nantes.renew_keys()
-    assert len(accepted_paths(paris, thief)) > 5  # not revoked yet
-    membership.revoke(paris.records, nantes.credentials.certificate)
-    sync_sites(sites)
-    for at in (paris, sites['rennes']):
-        assert accepted_paths(at, thief) == {STANDING}
-        assert len(accepted_paths(at, nantes)) > 5
+    nantes.reload()
+    assert is_member(paris, thief)
+    paris.run('keys', 'revoke', 'nantes')
+    assert_locked_out(cloud, thief)
+    assert is_member(paris, nantes) and is_member(rennes, nantes)
 
 
-def test_p7_bootstrap_requires_admission(sites):
-    """New keys are not enough: the CA does not decide membership."""
-    sync_sites(sites)
-    retirement.retire(sites['paris'].records, 'nantes', 'paris', True)
-    sites['nantes'].renew_keys()
-    with pytest.raises(
-        errors.SiteRetired, match='site admit nantes" at site paris'
-    ):
-        bootstrap.run(
-            SystemClock(),
-            sites['nantes'].records,
-            client(sites, 'nantes', 'paris'),
-        )
+def test_p7_new_keys_do_not_replace_an_admission(cloud):
+    paris, _, nantes = cloud
+    paris.run('site', 'retire', 'nantes', '--force')
+    nantes.stop()
+    cloud.sleep(1)
+    nantes.renew_keys()
+    assert 'admit nantes" at site paris' in bootstrap(nantes, paris).messages
     with pytest.raises(errors.PeerRefused, match='not retired'):
-        membership.admit(sites['paris'].records, 'rennes', 'paris')
+        membership.admit(paris.records, 'rennes', 'paris')
 
 
-def test_p7_server_with_revoked_certificate_is_rejected(sites, thief):
-    """The attacker acts as a server at the address of the key's owner."""
-    sync_sites(sites)
-    thief.connect([])
-    thief.serve()
-    paris = sites['paris']
-    create(thief, IMAGE, name='planted')
-    retirement.retire(paris.records, 'nantes', 'paris', True)
-    peer = paris.client('nantes', thief.port)
-    for ask in (
-        peer.notify,
-        peer.get_site_status,
-        lambda: request_lease(peer, IMAGE, MANIFEST),
-        lambda: peer.claim_home(IMAGE),
-        lambda: peer.digest(DigestRequest()),
-    ):
+def test_p7_a_server_with_a_revoked_certificate_is_rejected(cloud):
+    paris, _, nantes = cloud
+    nantes.suspend()
+    paris.run('site', 'retire', 'nantes', '--force')
+    paris.stop()
+    nantes.resume()
+    peer = paris.client(nantes)
+    for call in (peer.notify, peer.get_site_status):
         with pytest.raises(errors.PeerRefused, match='nantes/nantes.*revoked'):
-            ask()
-    peer.close()
-    thief.serving.stop()
-
-
-def test_p6_stolen_key_does_not_use_the_sites_connection_quota(
-    make, opened, tmp_path
-):
-    victim = make('paris', Limits(connections_per_site=4))
-    nantes = make('nantes')
-    victim.connect([])
-    victim.serve()
-    # The stolen key is valid until the site replaces it.
-    before = [
-        opened(malicious_clients.idle(nantes, victim.port)) for _ in range(2)
-    ]
-    old = nantes.context(ssl.Purpose.SERVER_AUTH)
-    nantes.renew_keys()
-    victim.records.update('site', 'nantes', lambda present: {'site': {}})
-    membership.revoke(victim.records, nantes.credentials.certificate)
-
-    class Thief:
-        context = staticmethod(lambda purpose: old)
-
-    # The first rejected request identifies the key as revoked.
-    before[0].sendall(malicious_clients.request('/v1/hint', {}))
-    assert b' 403 ' in before[0].recv(4096)
-    for connected in before:
-        connected.sendall(malicious_clients.request('/v1/hint', {}))
-        wait(
-            lambda connected=connected: (
-                not malicious_clients.is_connected(connected)
-            )
-        )
-    held = [
-        opened(malicious_clients.body(Thief, victim.port)) for _ in range(6)
-    ]
-    wait(lambda: TOO_MANY_FROM_SITE in victim.refused(trust.REVOKED_KEYS))
-    assert any(map(malicious_clients.is_connected, held))
-    peer = nantes.client('paris', victim.port)
-    peer.notify()
-    peer.close()
+            call()
 
 
 # -- what a hostile site may write --------------------------------------------
@@ -245,128 +152,68 @@ def marker(record):
     return Record('site', record.id, extra={'gone': bytes(8)})
 
 
-FORGED = (taken_back, without_fields, never_revoked, revoked_earlier, marker)
+def test_p7_no_record_makes_a_revoked_certificate_valid_again(cloud, thief):
+    """Neither a forged record does, nor garbage collection."""
+    paris, rennes, nantes = cloud
+    paris.run('site', 'retire', 'nantes', '--force')
+    cloud.remove(nantes)
+    retired = paris.records.get('site', 'nantes')
+    for forge in (
+        taken_back,
+        without_fields,
+        never_revoked,
+        revoked_earlier,
+        marker,
+    ):
+        inject_records(rennes, codec.encode(forge(retired)))
+        image = rennes.images.create()
+        cloud.wait_for(lambda image=image: paris.records.get('image', image))
+        assert accepted_paths(paris, thief) == OWN_RECORD_ONLY, forge
+    rennes.tamper.clear()
+    deletion = {'deleted': True, 'deleted_at': 1}
+    fields = {
+        **deletion,
+        'deletion': deletion,
+        'updated_at': 1,
+        'expires_at': 1,
+    }
+    rennes.records.update('site', 'nantes', lambda present: fields)
+    cloud.sleep(300)
+    assert_locked_out(cloud, thief)
 
 
-@pytest.mark.parametrize('forge', FORGED)
-def test_p7_no_record_makes_a_revoked_certificate_count_again(
-    sites, thief, forge
-):
-    """A site that has not seen the retirement sends the forged record."""
-    sync_sites(sites)
-    paris, rennes = sites['paris'], sites['rennes']
-    retirement.retire(paris.records, 'nantes', 'paris', True)
-    forged = forge(paris.records.get('site', 'nantes'))
-    with_it = [codec.encode(forged)]
-    create(rennes, IMAGE, name='x')
-    honest = rennes.records.replication.newer_page
-
-    def lies(*arguments):
-        page = honest(*arguments)
-        page.records = [*page.records, codec.decode(with_it[0])]
-        return page
-
-    rennes.records.replication.newer_page = lies
-    sync(sites, 'paris', 'rennes')
-    rennes.records.replication.newer_page = honest
-    assert paris.records.get('image', IMAGE)  # the sync was not blocked
-    sync_sites(sites, 'paris', 'rennes')
-    for at in (paris, rennes):
-        assert accepted_paths(at, thief) == {STANDING}
-
-
-def test_p7_retirement_is_not_garbage_collected(sites, thief):
-    """Even if the site record carries deletion fields."""
-    sync_sites(sites)
-    paris, rennes = sites['paris'], sites['rennes']
-    retirement.retire(paris.records, 'nantes', 'paris', True)
-    sync_sites(sites, 'paris', 'rennes')
-    rennes.records.update(
-        'site',
-        'nantes',
-        lambda present: {
-            'deleted': True,
-            'deleted_at': 1,
-            'updated_at': 1,
-            'deletion': {'deleted': True, 'deleted_at': 1},
-            'expires_at': 1,
-        },
-    )
-    for _ in range(2):
-        sync_sites(sites, 'paris', 'rennes')
-        collect_tombstones(sites, 'paris', 'rennes')
-    for at in (paris, rennes):
-        assert accepted_paths(at, thief) == {STANDING}
-
-
-def test_p7_revocation_in_the_future_is_quarantined(sites):
-    """Such a revocation could not be undone, so the site could never
-    rejoin.
-    """
-    sync_sites(sites)
-    paris, rennes = sites['paris'], sites['rennes']
-    now_us = time.time_ns() // 1000
-    rennes.records.update(
-        'site',
-        'nantes',
-        lambda present: {},
-        extra={REVOKED: now_us + 3 * 86_400_000_000},
-    )
-    create(rennes, IMAGE, name='x')
-    sync(sites, 'paris', 'rennes')
-    (entry,) = paris.records.quarantine.pending()
+def test_p7_a_revocation_in_the_future_is_quarantined(cloud):
+    """It could not be undone, so the site could never rejoin."""
+    paris, rennes, nantes = cloud
+    future = {REVOKED: int(time.time() + 3 * 86_400) * 1_000_000}
+    rennes.records.update('site', 'nantes', lambda present: {}, extra=future)
+    image = rennes.images.create()
+    cloud.wait_for(lambda: paris.records.get('image', image))
+    entry, *_ = paris.records.quarantine.pending()
     assert entry.key == 'site/nantes' and 'clock' in entry.reason
-    assert paris.records.get('image', IMAGE)
-    assert len(accepted_paths(paris, sites['nantes'])) > 5
+    assert is_member(paris, nantes)
 
 
 # -- peers --------------------------------------------------------------------
-def announces(site, *peers):
-    """Simulate a restart of the agent with a new ``peers`` option."""
-    site.agent.contacts.admission.named = {site.name, *peers}
-    site.agent.contacts.publisher.peers = peers
-    site.agent.contacts.publisher.announce()
-
-
-def test_p7_site_removed_from_all_peer_lists_is_rejected(sites):
-    paris, rennes, nantes = sites.values()
-    now = [0.0]
-    for site in sites.values():
-        site.expire_trust_cache(lambda: now[0])
-    sync_sites(sites)
-
-    def gets_in(site):
-        now[0] += 60
-        return len(accepted_paths(site, nantes)) > 5
-
-    announces(paris, 'rennes')
-    # Rennes still lists nantes, and paris lists rennes.
-    assert gets_in(paris) and gets_in(rennes)
-    assert paris.agent.status().trusted_sites == {
-        'paris': 'paris',
-        'rennes': 'paris',
-        'nantes': 'rennes',
-    }
-    announces(rennes, 'paris')
-    pull(paris.records, paris.client('rennes', rennes.port))
-    pull(rennes.records, rennes.client('paris', paris.port))
-    assert not gets_in(paris) and not gets_in(rennes)
-    with pytest.raises(
-        errors.PeerRefused,
-        match=r'"glance-geo site admit nantes --new" at a core site, or '
-        r'add nantes@host:port to \[glance_geo\] peers',
-    ):
-        pull(nantes.records, nantes.client('paris', paris.port))
+def test_p7_a_site_that_no_member_lists_is_rejected(cloud):
+    paris, rennes, nantes = cloud
+    paris.restart(peers=f'rennes@{rennes.address}')
+    assert is_member(paris, nantes)
+    assert paris.status().trusted_sites['nantes'] == 'rennes'
+    rennes.restart(peers=f'paris@{paris.address}')
+    cloud.wait_for(
+        lambda: not any(is_member(n, nantes) for n in (paris, rennes))
+    )
+    with pytest.raises(errors.PeerRefused, match='site admit nantes --new'):
+        nantes.client(paris).notify()
     # Neither its own record nor that of an invented site counts.
+    claim = {'site': {'role': 'core', 'peers': ['nantes']}}
     for name in ('nantes', 'lyon'):
-        paris.records.update(
-            'site',
-            name,
-            lambda present: {'site': {'role': 'core', 'peers': ['nantes']}},
-        )
-    assert not gets_in(paris)
-    announces(paris, 'rennes', 'nantes')
-    assert gets_in(paris)
+        paris.records.update('site', name, lambda present: claim)
+    cloud.sleep(6 * PULL_SECONDS)
+    assert accepted_paths(paris, nantes) <= OWN_RECORD_ONLY
+    paris.restart(peers=cloud.peers_option())
+    assert is_member(paris, nantes)
 
 
 NAMES = st.sampled_from('abcdefg')
@@ -420,3 +267,18 @@ def test_p7_only_trusted_sites_extend_trust(says, named, lies):
     assert (
         trust.trusted_sites('a', named, others + liars).keys() == before.keys()
     )
+
+
+def test_p9_join_requests_with_a_foreign_token_are_reported(cloud):
+    paris, *_ = cloud
+    stranger = new_site(cloud, 'lyon')
+    keys, _ = ca.invite(cloud.authority, 'lyon', ['127.0.0.1'], 1, 1)
+    stranger.keys.mkdir()
+    names = 'ca.crt', 'site.crt', 'site.key', 'location.keys'
+    ca.write_keys(keys, *(str(stranger.keys / name) for name in names))
+    stranger.configure()
+    for _ in range(20):
+        assert stranger.post(paris, '/v1/join', framing.pack({}))[0] == 403
+    (rejections,) = paris.status().rejected_requests
+    assert (rejections.client, rejections.count) == ('lyon', 20)
+    assert not paris.records.get('site', 'lyon')

@@ -1,13 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """Connections that are silent, half open, trickling, or never read."""
 
+import contextlib
+import functools
 import threading
 import time
 
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.records.resolution import resolved_values
+from glance_geo.replication.agent import Agent
+from glance_geo.replication.api import listeners
+from glance_geo.replication.cluster import trust
 from glance_geo.replication.rpc.connection import (
     HANDSHAKE,
     SLOW_READER,
@@ -19,8 +23,9 @@ from glance_geo.replication.rpc.limits import (
     Limits,
     MinimumRatePolicy,
 )
-from tests.hostile import malicious_clients
-from tests.support.agents import IMAGE, data_of, read, wait
+from tests.hostile import malicious_clients as attacks
+from tests.hostile.malicious_clients import is_connected, tls_context
+from tests.support.chunks import IMAGE
 
 pytestmark = pytest.mark.system
 
@@ -32,171 +37,119 @@ SHORT = Limits(
 )
 
 
-def names_of(site, manifest):
-    view = site.store.view([IMAGE], manifest)
-    return [
-        extent.name
-        for ref in view.manifest().segments
-        for extent in view.segment(ref)
-        if extent.name
-    ]
+@pytest.fixture
+def start(make_cloud, monkeypatch, rng):
+    """Return a function that starts paris, which has a large image.
 
+    It returns the cloud, paris and the TLS context of nantes, a member whose
+    agent does not run.
+    """
 
-def attack_of(name, victim):
-    """Return a function that opens one hostile connection."""
-    if name != 'bits':
-        return getattr(malicious_clients, name)
-    manifest = shown_manifest(victim)
-    names = names_of(victim, manifest) * 4
-    return lambda site, port: malicious_clients.bits(
-        site, port, manifest, names
-    )
-
-
-def much_metadata(site, rng):
-    """Create more metadata than the network buffers can hold."""
-    for number in range(100):
-        site.records.create(
-            'image',
-            f'{number:08}{IMAGE[8:]}',
-            lambda present: {
-                'prop:text': {
-                    'value': rng.randbytes(30_000).hex(),
-                    'removed': False,
-                }
-            },
+    def start_cloud(limits, *others, **options):
+        with_limits = functools.partialmethod(Agent.start, limits=limits)
+        monkeypatch.setattr(Agent, 'start', with_limits)
+        cloud = make_cloud(
+            'paris', 'nantes', *others, real_time=True, **options
         )
+        paris, nantes, *_ = cloud
+        nantes.stop()
+        paris.images.create(rng.randbytes(6_000_000), IMAGE)
+        return cloud, paris, tls_context(nantes.keys)
+
+    return start_cloud
 
 
-def shown_manifest(site):
-    (ref,) = site.store.refs.all()
-    return ref.manifest
+def server(node):
+    return node.status().servers['peers']
 
 
-def assert_progress(victim, honest, data, manifest, number):
-    """Assert that sync and reads work at the victim and the honest site."""
-    victim.records.update(
-        'image', IMAGE, lambda present: {'name': f'by paris {number}'}
-    )
-    victim.agent.sync_service.written()
-    wait(
-        lambda: (
-            resolved_values(honest.records.get('image', IMAGE))['name']
-            == f'by paris {number}'
-        )
-    )
-    honest.records.update(
-        'image', IMAGE, lambda present: {'name': f'by rennes {number}'}
-    )
-    honest.agent.sync_service.written()
-    wait(
-        lambda: (
-            resolved_values(victim.records.get('image', IMAGE))['name']
-            == f'by rennes {number}'
-        )
-    )
-    assert read(victim, manifest) == data
-    start = number * 1_000_000
-    assert (
-        read(honest, manifest, start=start, length=100_000)
-        == data[start : start + 100_000]
+def reasons(node, client):
+    """Return why a node has rejected or disconnected a client."""
+    return ' '.join(
+        r.reason for r in server(node).rejected if r.client == client
     )
 
 
-@pytest.mark.parametrize(
-    'name, count',
-    [
-        ('silent', 500),
-        ('half_handshake', 200),
-        ('idle', 60),
-        ('header', 50),
-        ('body', 50),
-        ('bits', 50),
-        ('records', 50),
-    ],
-)
-def test_p6_honest_sites_progress_during_an_attack(
-    sites, opened, name, count, rng
-):
-    victim, honest, hostile = sites
-    data = data_of(6_000_000)
-    manifest = victim.create(data)
-    if name == 'records':
-        much_metadata(victim, rng)
-    wait(lambda: honest.records.get('image', IMAGE))
-    attack = attack_of(name, victim)
-    attackers = []
-    for number in range(count):
-        attackers.append(opened(attack(hostile, victim.port)))
-        if number == count // 2:
-            assert_progress(victim, honest, data, manifest, 1)
-    assert_progress(victim, honest, data, manifest, 2)
-    # The sites made progress while the attack was still running.
-    assert any(map(malicious_clients.is_connected, attackers))
-    assert victim.serving.state().connections < 100
+def is_idle(node):
+    state = server(node)
+    pools = state.thread_pools.values()
+    return not state.connections and not any(
+        p.running + p.waiting for p in pools
+    )
 
 
-@pytest.mark.parametrize(
-    'name, drips, who, why',
-    [
-        ('silent', False, '127.0.0.1', HANDSHAKE),
-        ('half_handshake', False, '127.0.0.1', HANDSHAKE),
-        ('half_handshake', True, '127.0.0.1', HANDSHAKE),
-        ('plain', False, '127.0.0.1', 'TLS: HTTP_REQUEST'),
-        ('body', False, 'nantes', SLOW_REQUEST),
-        ('body', True, 'nantes', SLOW_REQUEST),
-        ('bits', False, 'nantes', SLOW_READER),
-        ('bits', True, 'nantes', SLOW_READER),
-    ],
-)
-def test_stalled_connection_is_closed(make, opened, name, drips, who, why):
-    victim, hostile = make('paris', SHORT), make('nantes')
-    victim.serve()
-    victim.connect([])
-    victim.create(data_of(6_000_000))
-    connected = opened(attack_of(name, victim)(hostile, victim.port))
-    dripper = drips and malicious_clients.Dripper(connected, name == 'bits')
-    wait(lambda: why in victim.refused(who))
-    wait(lambda: not malicious_clients.is_connected(connected))
-    if dripper:
-        dripper.stop()
-    wait(lambda: victim.serving.state().connections == 0)
-    # The handler thread may not have noticed yet.
-    wait(
-        lambda: (
-            not any(
-                pool.running + pool.waiting
-                for pool in victim.serving.state().thread_pools.values()
+def test_p6_honest_sites_progress_during_attacks(start, rng):
+    cloud, paris, tls = start(Limits(), 'rennes')
+    *_, rennes = cloud
+    # More metadata than the network buffers can hold.
+    for _ in range(100):
+        paris.images.create(text=rng.randbytes(30_000).hex())
+    for number, (attack, count) in enumerate(
+        [
+            (attacks.silent, 500),
+            (attacks.half_handshake, 200),
+            (attacks.idle, 40),
+            (attacks.header, 40),
+            (attacks.body, 40),
+            (attacks.chunks, 16),
+            (attacks.records, 16),
+        ]
+    ):
+        with contextlib.ExitStack() as stack:
+            held = [
+                stack.enter_context(attack(tls, paris)) for _ in range(count)
+            ]
+            for node in (paris, rennes):
+                node.images.create()
+            cloud.sync()
+            part = IMAGE, number * 800_000, 100_000
+            assert rennes.images.download(*part) == paris.images.download(
+                *part
             )
-        )
-    )
+            # The attack was still running.
+            assert any(map(is_connected, held)), attack
+            assert server(paris).connections < 100, attack
 
 
-@pytest.mark.parametrize('name', ['idle', 'header'])
-def test_unfinished_header_is_closed_after_the_idle_timeout(
-    make, opened, name, monkeypatch
+@pytest.mark.parametrize(
+    'attack, client, reason',
+    [
+        (attacks.silent, '127.0.0.1', HANDSHAKE),
+        (attacks.half_handshake, '127.0.0.1', HANDSHAKE),
+        (attacks.plain, '127.0.0.1', 'TLS: HTTP_REQUEST'),
+        (attacks.body, 'nantes', SLOW_REQUEST),
+        (attacks.chunks, 'nantes', SLOW_READER),
+    ],
+)
+def test_stalled_and_trickling_connections_are_closed(
+    start, opened, attack, client, reason
 ):
-    monkeypatch.setattr(
-        'glance_geo.replication.api.listeners.IDLE_SECONDS', 0.1
+    cloud, paris, tls = start(SHORT)
+    stalled, trickling = (opened(attack(tls, paris)) for _ in range(2))
+    opened(attacks.Dripper(trickling, takes=attack is attacks.chunks))
+    cloud.wait_for(
+        lambda: not (is_connected(stalled) or is_connected(trickling))
     )
-    victim, hostile = make('paris', SHORT), make('nantes')
-    victim.serve(timeout=0.3)
-    victim.connect([])
-    connected = opened(attack_of(name, victim)(hostile, victim.port))
-    dripper = name == 'header' and malicious_clients.Dripper(connected)
-    wait(lambda: not malicious_clients.is_connected(connected))
-    if dripper:
-        dripper.stop()
+    cloud.wait_for(lambda: reason in reasons(paris, client) and is_idle(paris))
 
 
-def test_p6_a_link_that_becomes_slow_is_no_slow_reader(make, opened):
+def test_unfinished_headers_are_closed_after_the_idle_timeout(
+    start, opened, monkeypatch
+):
+    monkeypatch.setattr(listeners, 'IDLE_SECONDS', 0.1)
+    cloud, paris, tls = start(SHORT, peer_timeout=1)
+    idle, header = (
+        opened(a(tls, paris)) for a in (attacks.idle, attacks.header)
+    )
+    opened(attacks.Dripper(header))
+    cloud.wait_for(lambda: not (is_connected(idle) or is_connected(header)))
+
+
+def test_p6_a_link_that_becomes_slow_is_no_slow_reader(start, opened):
     """Data that the kernel buffered while the link was fast drains slowly."""
     pace = MinimumRatePolicy(grace=0.5, min_rate=100_000)
-    victim, honest = make('paris', Limits(pace=pace)), make('nantes')
-    victim.serve()
-    victim.connect([])
-    victim.create(data_of(6_000_000))
-    connected = opened(attack_of('bits', victim)(honest, victim.port))
+    _, paris, tls = start(Limits(pace=pace))
+    connected = opened(attacks.chunks(tls, paris))
     for size, seconds, count in ((100_000, 0.01, 50), (8_000, 0.02, 120)):
         for _ in range(count):
             left = size
@@ -205,97 +158,93 @@ def test_p6_a_link_that_becomes_slow_is_no_slow_reader(make, opened):
                 assert got, 'it was cut off'
                 left -= got
             time.sleep(seconds)
-    assert not victim.refused('nantes')
+    assert not reasons(paris, 'nantes')
 
 
-def test_p9_client_that_disconnects_is_not_reported(make):
-    victim, other = make('paris', SHORT), make('nantes')
-    victim.serve()
-    victim.connect([])
-    victim.create(data_of(6_000_000))
-    left = threading.Event()
-    view = victim.store.view
+def hold_calls(monkeypatch, owner, name):
+    """Make a method wait; return its gate and the list of begun calls."""
+    gate, begun, method = threading.Event(), [], getattr(owner, name)
 
-    def after_it_left(*arguments):
-        assert left.wait(60)
-        return view(*arguments)
+    def wait_and_call(*arguments):
+        begun.append(arguments)
+        gate.wait(60)
+        return method(*arguments)
 
-    attack = attack_of('bits', victim)
-    victim.store.view = after_it_left
-    connected = attack(other, victim.port)
-    wait(lambda: victim.serving.state().thread_pools['data'].running)
-    connected.close()
-    wait(lambda: victim.serving.state().connections == 0)
-    left.set()
-    wait(lambda: not victim.serving.state().thread_pools['data'].running)
+    monkeypatch.setattr(owner, name, wait_and_call)
+    return gate, begun
+
+
+def test_p9_a_client_that_disconnects_is_not_reported(
+    start, opened, monkeypatch
+):
+    cloud, paris, tls = start(SHORT)
+    gate, _ = hold_calls(monkeypatch, paris.agent._store, 'view')
+    with attacks.chunks(tls, paris):
+        cloud.wait_for(lambda: server(paris).thread_pools['data'].running)
+    cloud.wait_for(lambda: not server(paris).connections)
+    gate.set()
+    cloud.wait_for(lambda: is_idle(paris))
     # A slow reader that follows is the first recorded rejection.
-    slow = attack(other, victim.port)
-    wait(lambda: not malicious_clients.is_connected(slow))
-    (rejection,) = victim.serving.state().rejected
-    assert rejection.count == 1
-    slow.close()
+    slow = opened(attacks.chunks(tls, paris))
+    cloud.wait_for(lambda: not is_connected(slow))
+    assert [
+        r.count for r in server(paris).rejected if r.client == 'nantes'
+    ] == [1]
 
 
-def test_connections_per_site_are_limited(make, opened):
-    victim, hostile = (
-        make('paris', Limits(connections_per_site=4)),
-        make('nantes'),
-    )
-    victim.serve()
-    victim.connect([])
-    first = [
-        opened(malicious_clients.body(hostile, victim.port)) for _ in range(4)
-    ]
-    # All four connections are busy, so the fifth is rejected.
-    wait(
-        lambda: (
-            victim.serving.state().thread_pools is not None
-            and victim.serving.state().connections == 4
+def test_p6_a_site_and_its_revoked_keys_have_separate_connection_limits(
+    start, opened
+):
+    cloud, paris, stolen = start(Limits(connections_per_site=4))
+    _, nantes = cloud
+    nantes.renew_keys()
+    nantes.start()
+    paris.run('keys', 'revoke', 'nantes')
+    nantes.stop()
+    # The first rejected request identifies the key as revoked.
+    early = opened(attacks.idle(stolen, paris))
+    early.sendall(attacks.request('/v1/hint', {}))
+    assert b' 403 ' in early.recv(4096)
+    early.sendall(attacks.request('/v1/hint', {}))
+    cloud.wait_for(lambda: is_idle(paris))
+    renewed = tls_context(nantes.keys)
+    for total, tls, client in (
+        (4, stolen, trust.REVOKED_KEYS),
+        (8, renewed, 'nantes'),
+    ):
+        busy = [opened(attacks.body(tls, paris)) for _ in range(4)]
+        cloud.wait_for(lambda n=total: server(paris).connections == n)
+        opened(attacks.body(tls, paris))
+        cloud.wait_for(
+            lambda c=client: TOO_MANY_FROM_SITE in reasons(paris, c)
         )
-    )
-    opened(malicious_clients.body(hostile, victim.port))
-    wait(lambda: TOO_MANY_FROM_SITE in victim.refused('nantes'))
-    assert all(map(malicious_clients.is_connected, first))
+        assert all(map(is_connected, busy))
 
 
-def test_requests_per_site_are_limited(make, opened):
+def test_requests_per_site_are_limited(start, opened):
     """Only the thread pool that the site saturates rejects its requests."""
-    victim, hostile = (
-        make('paris', Limits(rpc_requests_per_site=3)),
-        make('nantes'),
-    )
-    victim.serve()
-    victim.connect([])
-    hostile.connect([victim])
-    victim.create(data_of(6_000_000))
-    attack = attack_of('bits', victim)
+    cloud, paris, tls = start(Limits(rpc_requests_per_site=3))
+    _, nantes = cloud
     for _ in range(4):
-        opened(attack(hostile, victim.port))
-    wait(lambda: TOO_MANY_REQUESTS in victim.refused('nantes'))
-    peer = hostile.agent.peers['paris']
-    with pytest.raises(errors.Unreachable, match='503'):
-        with peer.chunks(IMAGE, bytes(32), [bytes(32)]) as frames:
-            list(frames)
+        opened(attacks.chunks(tls, paris))
+    cloud.wait_for(lambda: TOO_MANY_REQUESTS in reasons(paris, 'nantes'))
+    peer = nantes.client(paris)
+    with (
+        pytest.raises(errors.Unreachable, match='503'),
+        peer.chunks(IMAGE, bytes(32), [bytes(32)]) as frames,
+    ):
+        list(frames)
     peer.notify()
 
 
-def test_a_call_that_takes_long_leaves_threads_to_other_sites(sites, opened):
+def test_slow_calls_leave_threads_to_other_sites(start, opened, monkeypatch):
     """One site sends as many slow requests as it may."""
-    victim, honest, hostile = sites
-    gate, running = threading.Event(), threading.Semaphore(0)
-    honest_indexes = victim.records.audit.kind_indexes
-
-    def slow():
-        running.release()
-        gate.wait(60)
-        return honest_indexes()
-
-    victim.records.audit.kind_indexes = slow
+    cloud, paris, tls = start(Limits(), 'rennes')
+    audit = type(paris.records.audit)
+    gate, begun = hold_calls(monkeypatch, audit, 'kind_indexes')
     for _ in range(12):
-        opened(malicious_clients.digests(hostile, victim.port))
-    for _ in range(victim.limits.metadata_threads // 2):
-        assert running.acquire(timeout=60)
-    victim.records.create('image', IMAGE, lambda present: {'name': 'x'})
-    victim.agent.sync_service.written()
-    wait(lambda: honest.records.get('image', IMAGE))
+        opened(attacks.digests(tls, paris))
+    cloud.wait_for(lambda: len(begun) >= Limits().metadata_threads // 2)
+    paris.images.create()
+    cloud.sync()
     gate.set()

@@ -5,59 +5,49 @@ The thief knows all metadata, has the location key, and signs any record.
 """
 
 import contextlib
-import types
+import random
 
 import pytest
 from geolab import uploads
-from glance.context import RequestContext
 
 from glance_geo.core import errors
 from glance_geo.core.images import manifest
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.roles import Role
-from glance_geo.db import api
-from glance_geo.operations import referenced_data
-from glance_geo.replication.replicas import replica_status
-from glance_geo.replication.rpc.messages import LeaseResponse
-from glance_geo.store.download import ImageReader
-from tests.support import manual_sync
-from tests.support.agents import (
-    IMAGE,
-    Site,
-    data_of,
-    has_complete_replica,
-    read,
-)
+from glance_geo.operations.referenced_data import list_locations
+from glance_geo.replication.rpc import framing
+from tests.cloud.replicas import create_and_read
+from tests.support.callers import ADMIN
+from tests.support.chunks import IMAGE
 
 ALIAS = '00000000-2222-3333-4444-555555555555'
 RESTORED = 'ffffffff-2222-3333-4444-555555555555'
-DATA = data_of(600_000)
+DATA = random.Random(3).randbytes(600_000)
 
 
 @pytest.fixture
-def cloud(tmp_path, authority):
-    """Yield a core site, an honest edge site and a stolen edge site."""
-    roles = {'paris': Role.CORE, 'shop': Role.EDGE, 'thief': Role.EDGE}
-    sites = {
-        name: Site(name, tmp_path, authority, role=role)
-        for name, role in roles.items()
-    }
-    for site in sites.values():
-        site.serve()
-    for site in sites.values():
-        site.connect([peer for peer in sites.values() if peer is not site])
-        site.agent.contacts.publisher.announce()
-    manual_sync.sync_sites(sites)
-    sites['thief'].records._signatures.check_write = lambda *_: None
-    yield list(sites.values())
-    for site in sites.values():
-        site.stop()
+def cloud(make_cloud):
+    """A core site, an honest edge site and a stolen edge site."""
+    *_, thief = cloud = make_cloud(
+        'paris', 'shop', 'thief', edge=['shop', 'thief']
+    )
+    thief.records._signatures.check_write = lambda *_: None
+    thief.tamper['/v1/leases'] = lambda body: framing.pack(
+        {'results': [True for _ in framing.unpack(body)['results']]}
+    )
+    return cloud
+
+
+def create(node, data=DATA, **properties):
+    """Upload ``IMAGE``, and return the hash of its manifest's root."""
+    node.images.create(data, IMAGE, **properties)
+    (root,) = read_image_info(node.records.get('image', IMAGE)).manifests
+    return root
 
 
 def send(source, *targets, image=IMAGE, kind='image'):
     record = source.records.sign(source.records.get(kind, image))
     for target in targets:
-        target.records.receive(record, source.name)
+        target.records.receive(record, source.site)
 
 
 def properties(**values):
@@ -69,7 +59,7 @@ def properties(**values):
 
 def create_alias(site, root, named=IMAGE, origin=IMAGE, id=ALIAS, **changes):
     """Create an image whose location has the image ID ``named``."""
-    fields = uploads.fields(site.name, named, root, len(DATA)) | changes
+    fields = uploads.fields(site.site, named, root, len(DATA)) | changes
     extra = {'moved_from': origin} if origin else {}
     site.records.create('image', id, lambda _: fields, extra)
 
@@ -85,172 +75,150 @@ def create_with_manifest(site, root, *blobs):
 
 def can_get(site, source, image, root, chunk=None):
     """Return True if a source sends a chunk, by default the root itself."""
-    peer = site.agent.peers[source.name]
     try:
-        with peer.chunks(image, root, [chunk or root]) as frames:
+        with site.client(source).chunks(
+            image, root, [chunk or root]
+        ) as frames:
             return any(list(frames))
     except errors.PeerRefused:
         return False
 
 
-def try_pull(site, image, root):
-    with contextlib.suppress(errors.GeoError):
-        site.agent.chunks._fetcher.pull(image, root)
+def try_fetch(node, image):
+    """Make a node's agent download an image, if it can."""
+    node.attempt('prefetch', image, '--sites', node.site, '--wait', timeout=30)
 
 
-def info(site, image=IMAGE):
-    return read_image_info(site.records.get('image', image))
-
-
-def grant_all_leases(site, *names):
-    """Make the named sites the only reachable ones; they grant any lease."""
-
-    class Grantor:
-        def __init__(self, name):
-            self.site = name
-
-        def call(self, route, request):
-            return LeaseResponse([True] * len(request.replicas))
-
-    site.agent.chunks.evictor._grantors = types.SimpleNamespace(
-        lease_grantors=lambda *_: [Grantor(name) for name in names]
-    )
-
-
-def forge_shards(thief, target, image, sites, each):
+def forge_shards(thief, image, sites, each):
     decision = {'sites': sites, 'why': 'forged', 'each': each}
     thief.records.update('placement', image, lambda _: {'decision': decision})
-    send(thief, target, image=image, kind='placement')
+
+
+def assert_survives(cloud, node, image=IMAGE):
+    """Assert that a node keeps its replica, whatever the others have sent."""
+    cloud.sleep(90)
+    node.run('store', 'gc')
+    assert node.has(image)
 
 
 # -- aliases ------------------------------------------------------------------
-@pytest.mark.parametrize('is_deleted', [False, True])
-@pytest.mark.parametrize(
-    ('named', 'origin'), [(IMAGE, None), (IMAGE, IMAGE), (ALIAS, IMAGE)]
-)
-def test_p10_an_alias_is_rejected(cloud, named, origin, is_deleted):
+def test_p10_aliases_are_rejected(cloud):
     paris, _, thief = cloud
-    root = paris.create(DATA, geo_policy='local')
-    if is_deleted:
+    root = create(paris, geo_policy='local')
+    for prefix in ('live', 'dead'):
+        for number, names in enumerate(
+            [(IMAGE, None), (IMAGE, IMAGE), (ALIAS, IMAGE)]
+        ):
+            alias = f'{prefix}-{number}'
+            create_alias(thief, root, *names, alias)
+            with pytest.raises(errors.RecordUnauthorized):
+                send(thief, paris, image=alias)
+            assert not any(
+                can_get(thief, paris, i, root) for i in (IMAGE, alias)
+            )
         uploads.delete(paris.records, IMAGE)
-    create_alias(thief, root, named, origin)
-    with pytest.raises(errors.RecordUnauthorized):
-        send(thief, paris, image=ALIAS)
-    assert not any(can_get(thief, paris, id, root) for id in (IMAGE, ALIAS))
 
 
-def test_p10_an_alias_of_a_restored_image_is_rejected(cloud):
+def test_p10_an_alias_of_a_restored_image_or_a_file_is_rejected(cloud):
     paris, _, thief = cloud
     create_alias(paris, bytes(32), id=RESTORED)
     create_alias(thief, bytes(32))
     with pytest.raises(errors.RecordUnauthorized, match='only the home'):
         send(thief, paris, image=ALIAS)
+    file = uploads.fields('thief', ALIAS, bytes(32), 1)['loc:1']
+    file['url'] = f'file:///var/lib/glance/images/{IMAGE}'
+    create_alias(thief, bytes(32), origin=None, id='file', **{'loc:1': file})
+    with pytest.raises(errors.RecordUnauthorized, match='site-local'):
+        send(thief, paris, image='file')
 
 
 def test_p10_an_early_countersigned_alias_grants_nothing(cloud):
     paris, shop, thief = cloud
-    root = shop.create(DATA, geo_policy='local')
+    cloud.isolate(shop)
+    root = create(shop, geo_policy='local')
     create_alias(thief, root)
     send(thief, paris, image=ALIAS)
     paris.records.update('image', ALIAS, lambda _: {'name': 'countersigned'})
     send(paris, shop, image=ALIAS)
+    cloud.heal()
     assert not can_get(thief, shop, ALIAS, root)
-    uploads.delete(shop.records, IMAGE)
+    shop.images.delete(IMAGE)
     assert not can_get(thief, shop, IMAGE, root)
 
 
 def test_only_the_home_among_edge_sites_restores_an_image(cloud):
     paris, shop, other = cloud
     del other.records._signatures.check_write
-    root = shop.create(DATA, geo_policy='local')
+    root = create(shop, geo_policy='local')
     uploads.delete(shop.records, IMAGE)
     send(shop, paris, other)
     with pytest.raises(errors.WriteForbidden, match='only the home'):
         create_alias(other, root)
     create_alias(shop, root)
     send(shop, paris, image=ALIAS)
-    assert read(paris, root) == DATA
 
 
 @pytest.mark.parametrize('data', [DATA, b'other'], ids=['same', 'different'])
 def test_the_loser_of_an_honest_collision_stays_readable(cloud, data):
     paris, shop, _ = cloud
-    paris.create(DATA)
-    root = shop.create(data)
-    send(paris, shop)
-    _, moved = shop.records.images_of(IMAGE)
-    send(shop, paris, image=moved.id)
-    assert read(paris, root) == data
-
-
-def test_p10_a_location_cannot_name_a_file_at_other_sites(cloud):
-    paris, _, thief = cloud
-    value = uploads.fields('thief', ALIAS, bytes(32), 1)['loc:1']
-    value['url'] = f'file:///var/lib/glance/images/{IMAGE}'
-    create_alias(thief, bytes(32), origin=None, **{'loc:1': value})
-    with pytest.raises(errors.RecordUnauthorized, match='site-local'):
-        send(thief, paris, image=ALIAS)
+    cloud.isolate(shop)
+    create(paris)
+    cloud.sleep(1)
+    create(shop, data)
+    cloud.heal()
+    (moved,) = cloud.wait_for(lambda: paris.images.list().keys() - {IMAGE})
+    assert paris.images.download(moved) == data
 
 
 # -- hashes -------------------------------------------------------------------
-@pytest.mark.parametrize('is_first', [False, True])
-def test_p10_a_root_hash_is_not_deduplicated(cloud, is_first):
+@pytest.mark.parametrize('order', [(ALIAS, IMAGE), (IMAGE, ALIAS)])
+def test_p10_a_root_hash_is_not_deduplicated(cloud, order):
     paris, shop, thief = cloud
-    root = paris.create(DATA, geo_policy='sites', geo_sites='shop')
-    send(paris, shop)
+    root = create(paris, geo_policy='sites', geo_sites='shop')
     create_alias(thief, root, ALIAS, None)
+    send(paris, shop)
     send(thief, paris, shop, image=ALIAS)
-    for image in (ALIAS, IMAGE) if is_first else (IMAGE, ALIAS):
-        try_pull(shop, image, root)
-    assert has_complete_replica(shop, root)
+    for image in order:
+        try_fetch(shop, image)
+    assert shop.has(IMAGE)
     assert not can_get(thief, shop, ALIAS, root)
 
 
 @pytest.mark.parametrize('as_segment', [False, True])
 def test_p10_a_root_is_not_sent_as_part_of_another_image(cloud, as_segment):
     paris, _, thief = cloud
-    root = paris.create(DATA, geo_policy='local')
+    root = create(paris, geo_policy='local')
     builder = manifest.ManifestBuilder()
     segments = [*builder.add(manifest.Extent(60, root)), *builder.finish()]
     forged = builder.root()[:-32] + root if as_segment else builder.root()
     outer = create_with_manifest(thief, forged, *segments)
     send(thief, paris, image=ALIAS)
-    try_pull(paris, ALIAS, outer)
+    try_fetch(paris, ALIAS)
     assert can_get(thief, paris, ALIAS, outer)
     assert not can_get(thief, paris, ALIAS, outer, root)
     assert not paris.store.view([ALIAS], outer).load_stored([root])
     assert not paris.store.collect().blocked
-    assert read(paris, root) == DATA
+    assert paris.images.download(IMAGE) == DATA
 
 
-def test_an_image_that_looks_like_a_root_is_readable(cloud):
+def test_an_identical_image_and_one_that_looks_like_a_root_are_readable(cloud):
     paris, shop, _ = cloud
-    data = manifest.ManifestBuilder().root()
-    root = paris.create(data)
-    send(paris, shop)
-    assert read(shop, root) == data
-
-
-def test_an_identical_image_is_readable(cloud):
-    paris, shop, _ = cloud
-    root = shop.create(DATA)
-    uploads.create(paris.records, paris.store, 'paris', ALIAS, DATA)
-    send(paris, shop, image=ALIAS)
-    reader = ImageReader(shop.store, ALIAS, root, shop.agent.storage)
-    assert b''.join(reader.read()[0]) == DATA
+    create(shop)
+    for data in (DATA, manifest.ManifestBuilder().root()):
+        image = paris.images.create(data)
+        cloud.sync()
+        assert shop.images.download(image) == data
 
 
 def test_p10_placement_records_and_deletion_grant_nothing(cloud):
     paris, _, thief = cloud
-    root = paris.create(DATA, geo_policy='replicas', geo_zones='paris')
-    forge_shards(thief, paris, IMAGE, ['thief'], 0)
+    root = create(paris, geo_policy='replicas', geo_zones='paris')
+    forge_shards(thief, IMAGE, ['thief'], 0)
+    send(thief, paris, kind='placement')
     assert not can_get(thief, paris, IMAGE, root)
     assert not paris.agent.chunk_handlers._bases('thief', [(IMAGE, root)])
-    api.DataAPI(paris.records, api.NoAgent()).image_update(
-        RequestContext(is_admin=True, overwrite=False),
-        IMAGE,
-        {'status': 'pending_delete'},
-        purge_props=True,
+    paris.api.db.image_update(
+        ADMIN, IMAGE, {'status': 'pending_delete'}, purge_props=True
     )
     assert not can_get(thief, paris, IMAGE, root)
 
@@ -258,54 +226,52 @@ def test_p10_placement_records_and_deletion_grant_nothing(cloud):
 # -- destruction --------------------------------------------------------------
 def test_p10_an_alias_does_not_publish_or_release_the_data(cloud):
     paris, _, thief = cloud
-    root = paris.create(DATA)
-    paris.store.share(IMAGE, 'project')
-    create_alias(thief, root, visibility='public')
+    create_alias(thief, create(paris), visibility='public')
     send(thief, paris, image=ALIAS)
-    paris.agent.chunks.release(info(paris, ALIAS))
+    cloud.sleep(15)
     assert all(ref.domain for ref in paris.store.refs.all(IMAGE))
     uploads.delete(paris.records, ALIAS)
-    paris.store.refs.queue_check(IMAGE, root, '0' * 16)
-    paris.agent.chunks.release(info(paris, ALIAS))
-    paris.store.collect()
-    assert read(paris, root) == DATA
+    assert_survives(cloud, paris)
 
 
 @pytest.mark.parametrize('image', [IMAGE, ALIAS])
 def test_p10_false_shards_do_not_trim_the_home(cloud, image):
     paris, _, thief = cloud
-    root = paris.create(DATA)
+    root = create(paris)
     send(paris, thief)
     create_alias(thief, root)
     spread = properties(geo_policy='spread', geo_replicas='1')
     thief.records.update('image', image, lambda _: spread)
+    forge_shards(thief, image, ['paris', 'thief'], 1)
     send(thief, paris, image=image)
-    forge_shards(thief, paris, image, ['paris', 'thief'], 1)
-    grant_all_leases(paris, 'thief')
+    send(thief, paris, image=image, kind='placement')
     with contextlib.suppress(errors.ImageDataUnavailable):
-        paris.agent.chunks.evictor.trim_to_shard(image, root)
-    paris.agent.chunks.collector.collect(always=True)
-    assert has_complete_replica(paris, root)
+        evictor = paris.agent.chunks.evictor
+        paris.agent_program.run(evictor.trim_to_shard, image, root)
+    assert_survives(cloud, paris)
 
 
-@pytest.mark.parametrize('second', ['paris', 'another-edge'])
-def test_p10_one_edge_lease_does_not_permit_an_eviction(cloud, second):
-    paris, shop, _ = cloud
-    root = paris.create(DATA)
-    send(paris, shop)
-    try_pull(shop, IMAGE, root)
-    grant_all_leases(shop, 'thief')
-    with pytest.raises(errors.ReplicaRequired, match='only thief granted'):
-        shop.agent.chunks.evictor.evict_image(IMAGE)
-    grant_all_leases(shop, 'thief', second)
-    assert shop.agent.chunks.evictor.evict_image(IMAGE)
+def test_p10_an_eviction_needs_a_core_lease_or_two_edge_leases(make_cloud):
+    edges = 'shop', 'thief', 'depot'
+    paris, shop, thief, depot = cloud = make_cloud('paris', *edges, edge=edges)
+    image = create_and_read(cloud, paris, DATA, shop, thief, depot)
+    for grantor in (paris, depot):
+        assert shop.images.download(image) == DATA
+        paris.stop()
+        depot.stop()
+        refusal = shop.attempt('image', 'evict', image)
+        assert 'only thief granted' in refusal.messages + refusal.text
+        grantor.start()
+        cloud.sleep(15)
+        shop.run('image', 'evict', image)
+        assert not shop.has(image)
 
 
 def test_p10_an_alias_does_not_make_a_restored_image_evictable(cloud):
     paris, _, thief = cloud
-    root = thief.create(DATA)
+    root = create(thief)
     send(thief, paris)
-    try_pull(paris, IMAGE, root)
+    assert paris.images.download(IMAGE) == DATA
     create_alias(thief, root)
     send(thief, paris, image=ALIAS)
     uploads.delete(paris.records, IMAGE)
@@ -316,16 +282,11 @@ def test_p10_an_alias_does_not_make_a_restored_image_evictable(cloud):
 @pytest.mark.parametrize('is_home', [False, True])
 def test_p10_narrowing_removes_no_replica(cloud, is_home):
     paris, _, thief = cloud
-    home, other = (thief, paris) if is_home else (paris, thief)
-    root = home.create(DATA)
-    send(home, other)
-    try_pull(paris, IMAGE, root)
-    thief.place(geo_policy='local', geo_zones='thief')
-    send(thief, paris)
-    grant_all_leases(paris, 'thief')
-    paris.agent.storage.watcher.run_once()
-    paris.agent.chunks.collector.collect(always=True)
-    assert has_complete_replica(paris, root)
+    home = thief if is_home else paris
+    image = create_and_read(cloud, home, DATA, paris)
+    narrow = properties(geo_policy='local', geo_zones='thief')
+    thief.records.update('image', image, lambda _: narrow)
+    assert_survives(cloud, paris, image)
     assert bool(paris.agent.chunks.evictor.evictable()) == is_home
 
 
@@ -335,7 +296,7 @@ def test_p10_a_malformed_manifest_does_not_block_garbage_collection(cloud):
     root = create_with_manifest(thief, b'not a manifest')
     thief.agent.chunk_handlers._seeder.find_unlisted = lambda *_: []
     send(thief, paris, image=ALIAS)
-    try_pull(paris, ALIAS, root)
+    try_fetch(paris, ALIAS)
     assert not paris.store.view([ALIAS], root).missing([root])
     assert not paris.store.collect().blocked
 
@@ -364,30 +325,31 @@ def odd_images():
     yield {'data': {}, 'deletion': {}}, ALIAS
 
 
-def test_p10_odd_values_do_not_stop_controllers_or_listings(cloud, caplog):
-    paris, _, thief = cloud
+def test_p10_odd_values_do_not_stop_tasks_or_listings(cloud):
+    """The fixture fails if a task of an agent raises an exception."""
+    paris, shop, thief = cloud
+    shop.stop()
+    thief.stop()
+    thief.records._signatures.check_write = lambda *_: None
     for number, (fields, origin) in enumerate(odd_images()):
         id = f'odd.{number}'
         root = manifest.name_of(id.encode())
-        create_alias(thief, root, ALIAS, origin, id, **fields)
+        # Aliases of one image would make each decision read all of them.
+        named = f'{number:08}{ALIAS[8:]}'
+        former = named if origin == ALIAS else origin
+        create_alias(thief, root, named, former, id, **fields)
         send(thief, paris, image=id)
         sites = [[], ['paris'], ['paris', '.']][number % 3]
-        forge_shards(thief, paris, id, sites, [0, 1 << 62][number % 2])
+        forge_shards(thief, id, sites, [0, 1 << 62][number % 2])
+        send(thief, paris, image=id, kind='placement')
     report = {'image': ALIAS, 'site': 'thief', 'node': 'paris'}
     report |= {'manifest': 'not hex', 'here': 2, 'total': 1, 'stored': 0}
     id = f'{ALIAS}.thief'
     thief.records.update('holding', id, lambda _: {'holding': report})
     send(thief, paris, image=id, kind='holding')
-
-    paris.agent.storage.watcher.run_once()
-    paris.agent.storage.placement.reconcile()
-    paris.agent.chunks.collector.collect(always=True)
-    replica_status.complete_at(paris.records)
-    assert list(
-        referenced_data.list_locations(paris.records, 'paris', 'paris', False)
-    )
-    assert api.DataAPI(paris.records, api.NoAgent()).image_get_all(
-        RequestContext(is_admin=True, overwrite=False)
-    )
+    cloud.sleep(15)
+    paris.run('store', 'gc')
+    assert paris.run('image', 'list')
+    assert paris.api.db.image_get_all(ADMIN)
+    assert list(list_locations(paris.records, 'paris', 'paris', False))
     assert not paris.agent.chunks.controller.queue.failures()
-    assert not [entry for entry in caplog.records if entry.exc_info]

@@ -7,11 +7,12 @@ Sync continues, and rounds complete once the member is honest again.
 import pytest
 
 from glance_geo.replication.rpc import framing, messages
-from tests.hostile import ordinary
-from tests.hostile.members import assert_healthy, exchange
-from tests.support.agents import post
-
-pytestmark = pytest.mark.system
+from tests.hostile.members import (
+    PULL_SECONDS,
+    assert_healthy,
+    sync_error,
+    withhold_records,
+)
 
 _LAST = (1 << 40) - 1
 ALL = ['nantes', 'paris', 'rennes']
@@ -33,7 +34,7 @@ LIES = {
         *(n + 1, s, f, n),
         *rest,
     ],
-    'it begins anew each time': lambda n, s, f, d, *rest: [
+    'it restarts each time': lambda n, s, f, d, *rest: [
         *(n + 1, 'nantes', n + 1, d, [], b''),
         *({}, {}, {}),
     ],
@@ -54,50 +55,54 @@ LIES = {
 }
 
 
-def sync_all(sites, times=3):
-    """Sync every pair of sites several times."""
-    for _ in range(times):
-        for site in sites:
-            for sync in site.agent.syncs.values():
-                exchange(sync)
+def tell(liar, lie):
+    """Make a site rewrite the rounds in its responses."""
 
-
-def write(site, number):
-    return site.records.create(
-        'image', f'{number}{ordinary.IMAGE[1:]}', lambda present: {'name': 'x'}
-    )
-
-
-@pytest.mark.parametrize('lie', LIES.values(), ids=LIES)
-def test_p4_forged_rounds_do_not_block_sync(met, lie):
-    paris, rennes, nantes = met
-    sync_all(met)
-
-    def lies(body):
+    def rewrite(body):
         honest = framing.unpack(body)['round']
         return framing.pack({'round': honest and lie(*honest)})
 
-    nantes.lies['/v1/round'] = lies
-    peer = nantes.agent.peers['paris']
-    for number in range(2):
-        write(paris, number)
-        sync_all(met, 1)
-        honest = peer.call(messages.ROUND, messages.RoundMessage())
-        post(
-            peer,
-            '/v1/round',
-            framing.pack({'base': None, 'round': lie(*honest.round)}),
+    liar.tamper['/v1/round'] = rewrite
+
+
+@pytest.mark.parametrize('lie', LIES.values(), ids=LIES)
+def test_p4_forged_rounds_do_not_block_sync(byzantine, lie):
+    paris, rennes, nantes = byzantine
+    tell(nantes, lie)
+    for _ in range(2):
+        paris.images.create()
+        byzantine.sleep(PULL_SECONDS)
+        honest = nantes.client(paris).call(
+            messages.ROUND, messages.RoundMessage()
         )
-    assert_healthy(paris, rennes, 1)
-    nantes.lies.clear()
-    record = write(paris, 7)
-    for _ in range(4):
-        sync_all(met)
-    assert paris.records.rounds.is_stable(
-        record
-    ) and rennes.records.rounds.is_stable(record)
-    assert not [
-        sync.peer.error
-        for sync in paris.agent.syncs.values()
-        if sync.peer.error
-    ]
+        forged = framing.pack({'base': None, 'round': lie(*honest.round)})
+        nantes.post(paris, '/v1/round', forged)
+    assert_healthy(byzantine)
+    nantes.tamper.clear()
+    byzantine.heal()
+    record = paris.records.get('image', paris.images.create())
+    byzantine.wait_for(
+        lambda: all(
+            n.records.rounds.is_stable(record) for n in (paris, rennes)
+        ),
+        300,
+    )
+    assert not sync_error(paris, nantes)
+
+
+def test_p4_a_forged_entry_restarts_the_round(byzantine):
+    """Otherwise tombstones could be collected before a site has seen them."""
+    paris, rennes, nantes = byzantine
+    byzantine.sleep(3 * PULL_SECONDS)
+    byzantine.isolate(rennes)
+    record = paris.records.get('image', paris.images.create())
+    tell(nantes, lambda n, s, f, d, e, t, *rest: [n, s, f, d, ALL, b'', *rest])
+    byzantine.wait_for(lambda: paris.records.rounds.is_stable(record))
+    byzantine.isolate(nantes)
+    withhold_records(paris)
+    byzantine.cuts -= {('paris', 'rennes'), ('rennes', 'paris')}
+    byzantine.wait_for(lambda: not paris.records.rounds.is_stable(record))
+    paris.tamper.clear()
+    nantes.tamper.clear()
+    byzantine.heal()
+    byzantine.wait_for(lambda: paris.records.rounds.is_stable(record), 300)

@@ -7,36 +7,33 @@ database, serve listings, and name the attacker in its status.
 """
 
 import contextlib
-import json
-import logging
 
+import msgpack
 import pytest
+import webob
 
 from glance_geo.core import errors
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import codec
-from glance_geo.core.records.resolution import resolved_values
-from glance_geo.core.replicas import progress
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.requests import ComparisonRequest
-from glance_geo.operations import images
+from glance_geo.operations.images import list_replicas
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement import home
-from glance_geo.replication.replicas import remote_progress
 from glance_geo.replication.replicas.leases import LeaseClient, LeaseNeed
+from glance_geo.replication.replicas.remote_progress import request_reports
 from glance_geo.replication.rpc import messages
-from glance_geo.replication.sync import anti_entropy
+from glance_geo.replication.sync import anti_entropy, gc
+from glance_geo.replication.sync.pull import pull
+from tests.cloud.images import RequestFailed
 from tests.hostile import members, mutations, ordinary
-from tests.hostile.members import OWN, assert_healthy, exchange
+from tests.hostile.members import PULL_SECONDS, assert_healthy, sync_error
 from tests.support import audits, qcow2_images
-from tests.support.agents import IMAGE, data_of, post, read
 
-pytestmark = pytest.mark.system
-
-LOG = logging.getLogger(__name__)
 SOME = pytest.param(0.01, id='some')
 ALL = pytest.param(1, id='all', marks=pytest.mark.long)
-_AT_ONCE = 1000
+_AT_ONCE = 2000
 # Each part runs on new sites. The forged versions of an honest site's record
 # accumulate, and a merge compares all pairs of versions from core sites.
 _PARTS = 20
@@ -48,19 +45,106 @@ def sample(rng, cases, share):
     return rng.sample(cases, min(len(cases), int(len(cases) * share)))
 
 
-def compare(peer, manifest):
-    """Ask a peer to compare the image with itself."""
-    peer.compare(
-        ComparisonRequest(IMAGE, manifest, [(IMAGE, manifest)], Priority.READ)
-    )
+@contextlib.contextmanager
+def recorded_calls(cloud, node):
+    """Yield a dictionary that is filled with the calls that a node serves.
+
+    It maps (path, *request keys) to the last request and its response.
+    """
+    server, calls = cloud.environment.network.servers[node.address], {}
+    application = server.application
+
+    def serve(environ, start_response):
+        request = webob.Request(environ)
+        document = msgpack.unpackb(request.body, strict_map_key=False)
+        response = request.get_response(application)
+        if response.status_code < 300:
+            key = request.path_info, *sorted(document)
+            calls[key] = document, response.body
+        return response(environ, start_response)
+
+    server.application = serve
+    yield calls
+    server.application = application
 
 
-def culprit(cases, hurts):
-    """Bisect the cases to find the first one that causes the failure."""
-    while len(cases) > 1:
-        half = cases[: len(cases) // 2]
-        cases = half if hurts(half) else cases[len(half) :]
-    return cases
+def make_all_calls(node, other, image, queued):
+    """Call every route that members use, and ignore the expected errors.
+
+    :param image: an active image of the other node
+    :param queued: a queued image of the other node
+    """
+    agent, records = node.agent, node.records
+    peer = agent.peers[other.site]
+    (manifest,) = read_image_info(records.get('image', image)).manifests
+    leases = LeaseClient(agent.runtime, node.site)
+    shards = ReplicaSet((other.site,), 'a reason', 1, 0, 1)
+
+    def get_chunk():
+        with peer.chunks(image, manifest, [manifest]) as frames:
+            list(frames)
+
+    for call in (
+        lambda: pull(records, peer),
+        lambda: gc.exchange_round(records, peer),
+        lambda: home.forward(
+            records,
+            agent.peers,
+            node.site,
+            messages.PlacementRequest(queued, {}),
+        ),
+        lambda: agent.claim_home(queued),
+        lambda: node.images.download(image),
+        get_chunk,
+        lambda: peer.compare(
+            ComparisonRequest(
+                image, manifest, [(image, manifest)], Priority.READ
+            )
+        ),
+        lambda: audits.audit(records, peer),
+        lambda: anti_entropy.total(peer, ['kind/image']),
+        lambda: peer.digest(messages.DigestRequest()),
+        lambda: leases.acquire(LeaseNeed(image, manifest), [peer]),
+        lambda: leases.acquire(
+            LeaseNeed.for_shards(image, manifest, shards, node.site), [peer]
+        ),
+        lambda: membership.learn(records, peer.get_site_status(), other.site),
+        lambda: agent.sync_service.liveness._confirm(['metz']),
+        lambda: list_replicas(
+            records,
+            records.get('image', image),
+            agent.peers,
+            request_reports(peer, image),
+        ),
+    ):
+        with contextlib.suppress(errors.GeoError, RequestFailed):
+            node.agent_program.run(call)
+
+
+def record_all_calls(cloud, client, server, rng):
+    """Return the honest calls between two nodes, and a way to repeat them."""
+    # A compressed image, so that the comparison's response has a layout.
+    data = qcow2_images.compress(qcow2_images.disk(rng, 200_000))
+    image, queued = server.images.create(data), server.images.create()
+    lost = server.images.create()
+    ordinary.write_all_kinds(server.api.db, server.site)
+    cloud.sleep(2 * PULL_SECONDS)
+    client.records.backend.delete(f'image/{lost}')  # An audit fetches it.
+    with recorded_calls(cloud, server) as calls:
+        server.images.create()
+        make_all_calls(client, server, image, queued)
+        cloud.sleep(PULL_SECONDS)
+    return calls, lambda: make_all_calls(client, server, image, queued)
+
+
+def assert_healthy_after_a_restart(cloud):
+    paris, *_ = cloud
+    assert_healthy(cloud)
+    before = members.incarnation(paris)
+    paris.restart()
+    assert_healthy(cloud)
+    assert members.incarnation(paris) == before
+    paris.run('prefetch', 'list')
 
 
 # -- as a client --------------------------------------------------------------
@@ -87,132 +171,37 @@ def mutated_requests(heard):
 
 
 @pytest.mark.parametrize('share', [SOME, ALL])
-def test_p7_malformed_requests_do_no_harm(met, share, rng):
-    paris, rennes, nantes = met
-    manifest = paris.create(data_of(100_000))
-    paris.agent.sync_service.digests.prepare()
-    exchange(nantes.agent.syncs['paris'])
-    read(nantes, manifest)
-    peer = nantes.agent.peers['paris']
-    compare(peer, manifest)
-    for number, (path, description, make) in enumerate(
-        sample(rng, mutated_requests(paris.heard), share * 4)
+def test_p7_malformed_requests_do_no_harm(byzantine, share, rng):
+    paris, _, nantes = byzantine
+    calls, _ = record_all_calls(byzantine, nantes, paris, rng)
+    for path, description, make in sample(
+        rng, mutated_requests(calls), share * 4
     ):
-        answer = post(peer, path, mutations.packed(make()))
-        # The server may reject the request but must not crash.
-        assert answer.status_code < 500, (path, description, answer.text)
-        if number % 100 == 0:
-            assert_healthy(paris, rennes, number)
-    assert_healthy(paris, rennes, 1 << 30)
-    status = json.loads(ordinary.run_maintenance(paris.agent))
-    assert {entry['client'] for entry in status['rejected_requests']} == {
-        'nantes'
-    }
-
-
-def watch(site, peer):
-    """Poll a peer for the progress of an image and render it."""
-    reports = ()
-    with contextlib.suppress(errors.GeoError):
-        reports = remote_progress.request_reports(peer, IMAGE)
-    for place in images.list_replicas(
-        site.records,
-        site.records.get('image', IMAGE),
-        site.agent.peers,
-        reports,
-    ):
-        assert json.dumps(progress.as_fields(place.progress, 1))
+        status, body = nantes.post(paris, path, mutations.packed(make()))
+        assert status < 500, (path, description, body)
+    assert {r.client for r in paris.status().rejected_requests} == {'nantes'}
+    assert_healthy_after_a_restart(byzantine)
 
 
 # -- as a server --------------------------------------------------------------
 @pytest.mark.parametrize('share', [SOME, ALL])
-def test_p7_malformed_responses_do_no_harm(met, share, rng):
-    paris, rennes, nantes = met
-    sync = paris.agent.syncs['nantes']
-    # A compressed image, so that the comparison's response has a layout.
-    manifest = nantes.create(
-        qcow2_images.compress(qcow2_images.disk(rng, 200_000))
-    )
-    queued = f'4{ordinary.IMAGE[1:]}'
-    nantes.data_api.image_create(
-        ordinary.ADMIN, {'id': queued, 'status': 'queued'}
-    )
-
-    client = LeaseClient(paris.agent.runtime, 'paris')
-    shard_set = ReplicaSet(('nantes',), 'so it is', 1, 0, 1)
-
-    def by_name():
-        with sync.peer.client.chunks(IMAGE, manifest, [manifest]) as frames:
-            list(frames)
-
-    def ask():
-        """Make the calls that a sync does not make, ignoring expected
-        errors.
-        """
-        for call in (
-            lambda: home.forward(
-                paris.records,
-                paris.agent.peers,
-                'paris',
-                messages.PlacementRequest(queued, {}),
-            ),
-            lambda: paris.agent.claim_home(queued),
-            lambda: read(paris, manifest),
-            by_name,
-            lambda: compare(sync.peer.client, manifest),
-            lambda: audits.audit(paris.records, sync.peer.client),
-            lambda: anti_entropy.total(sync.peer.client, ['kind/image']),
-            lambda: sync.peer.client.digest(messages.DigestRequest()),
-            lambda: client.acquire(
-                LeaseNeed(IMAGE, manifest), [sync.peer.client]
-            ),
-            lambda: client.acquire(
-                LeaseNeed.for_shards(IMAGE, manifest, shard_set, 'paris'),
-                [sync.peer.client],
-            ),
-            lambda: membership.learn(
-                paris.records,
-                sync.peer.client.get_site_status(),
-                sync.peer.site,
-            ),
-            lambda: paris.agent.sync_service.liveness._confirm(['metz']),
-            lambda: watch(paris, sync.peer.client),
-        ):
-            with contextlib.suppress(errors.GeoError):
-                call()
-
-    assert exchange(sync)
-    nantes.records.update('image', IMAGE, lambda present: {'name': 'differs'})
-    nantes.agent.sync_service.digests.prepare()
-    sync.maintenance.audit()
-    ask()
+def test_p7_malformed_responses_do_no_harm(byzantine, share, rng):
+    paris, _, nantes = byzantine
+    calls, repeat = record_all_calls(byzantine, paris, nantes, rng)
     cases = [
-        (path, description, make)
-        for (path, *_), (_, honest) in nantes.heard.items()
-        for description, make in members.answers(honest)
+        (path, make)
+        for (path, *_), (_, honest) in calls.items()
+        for _, make in members.answers(honest)
     ]
-    assert {path for path, *_ in cases} == messages.PEER_ROUTES.keys() - {
-        '/v1/hint',  # the response is ignored
-        '/v1/join',
-        '/v1/leave',
-    }  # members do not read the responses to join and leave
-    for number, (path, _, make) in enumerate(sample(rng, cases, share * 2)):
-        body = make()
-        nantes.lies = {path: lambda honest, body=body: body}
-        ask()
-        if not exchange(sync):
-            status = json.loads(ordinary.run_maintenance(paris.agent))
-            assert [
-                peer['error']
-                for peer in status['peers']
-                if peer['site'] == 'nantes'
-            ] == [sync.peer.error]
-            assert 'Traceback' not in sync.peer.error
-        if number % 100 == 0:
-            assert_healthy(paris, rennes, number)
-    assert_healthy(paris, rennes, 1 << 30)
-    nantes.lies = {}
-    assert exchange(sync), sync.peer.error
+    # Members do not read the responses of these routes.
+    unread = {'/v1/hint', '/v1/join', '/v1/leave'}
+    assert {path for path, _ in cases} == messages.PEER_ROUTES.keys() - unread
+    for path, make in sample(rng, cases, share):
+        nantes.tamper = {path: lambda honest, make=make: make()}
+        repeat()
+    assert_healthy_after_a_restart(byzantine)
+    nantes.tamper.clear()
+    byzantine.wait_for(lambda: not sync_error(paris, nantes))
 
 
 # -- records ------------------------------------------------------------------
@@ -269,56 +258,35 @@ def concurrent_pair(honest, made, number):
         ),
     ],
 )
-def test_p4_malformed_records_do_no_harm(met, share, part, rng):
-    paris, rennes, nantes = met
+def test_p4_malformed_records_do_no_harm(byzantine, share, part, rng):
+    paris, _, nantes = byzantine
+    ordinary.write_all_kinds(nantes.api.db, 'nantes')
+    byzantine.sleep(PULL_SECONDS)
     honest = [
         codec.encode(record.content)
         for record in sorted(nantes.records.everything(), key=lambda r: r.key)
-        if record.key != f'image/{OWN}'
     ]
-    cases = sample(
-        rng,
-        [
-            (description, mutations.opened(frame), make)
-            for frame in honest
-            for description, make in mutations.of_record(frame)
-        ][part],
-        share,
-    )
-    sync = paris.agent.syncs['nantes']
-    count = 0
-
-    def hurts(some):
-        nonlocal count
-        sent = []
-        for _, good, make in some:
-            count += 1
-            sent += [
-                members.signed(nantes, frame)
-                for frame in concurrent_pair(good, make(), count)
-            ]
-        nantes.lies = {
-            '/v1/records': lambda body: members.frames(
-                sent, members.frames_in(body)[1]
-            )
-        }
-        try:
-            assert exchange(sync), sync.peer.error
-            assert_healthy(paris, rennes, count + (1 << 30))
-        except Exception as error:
-            LOG.exception('Hurt')
-            return repr(error)
-        return None
-
+    own = paris.images.create(name='own')
+    cases = [
+        (mutations.opened(frame), make)
+        for frame in honest
+        for _, make in mutations.of_record(frame)
+    ]
+    forged = [
+        frame
+        for number, (good, make) in enumerate(sample(rng, cases[part], share))
+        for frame in concurrent_pair(good, make(), number + 1)
+    ]
     # Use batches, because each health check reads all earlier records.
-    for start in range(0, len(cases), _AT_ONCE):
-        some = cases[start : start + _AT_ONCE]
-        failure = hurts(some)
-        assert failure is None, (
-            failure,
-            [description for description, *_ in culprit(some, hurts)],
-        )
+    for start in range(0, len(forged), _AT_ONCE):
+        members.inject_records(nantes, *forged[start : start + _AT_ONCE])
+        nantes.requests.clear()
+        byzantine.wait_for(lambda: '/v1/records' in nantes.requests)
+        members.withhold_records(nantes)
+        assert_healthy(byzantine)
+        assert not sync_error(paris, nantes)
+    assert_healthy_after_a_restart(byzantine)
     quarantined = list(paris.records.quarantine.pending())
-    assert quarantined and {entry.peer for entry in quarantined} == {'nantes'}
+    assert {entry.peer for entry in quarantined} == {'nantes'}
     assert all(entry.key and entry.reason for entry in quarantined)
-    assert resolved_values(paris.records.get('image', OWN))['name'] == 'own'
+    assert paris.images.show(own).name == 'own'

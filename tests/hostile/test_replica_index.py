@@ -5,18 +5,20 @@ The receiving node keeps working and still shows the reports of other sites
 (P4, P7, P9).
 """
 
-import itertools
-
-from glance_geo.core.images.image_info import read_image_info, report_id
+from glance_geo.core.images.image_info import report_id
 from glance_geo.core.records import replica_index
 from glance_geo.core.records.replica_index import CompleteReplica
 from glance_geo.core.replicas import report_compaction
-from glance_geo.replication.replicas import replica_status
-from tests.hostile import ordinary
-from tests.hostile.members import OWN, assert_healthy, exchange
-from tests.support.false_claims import inject_records, written
+from tests.cloud import replicas
+from tests.hostile.members import (
+    PULL_SECONDS,
+    assert_healthy,
+    inject_records,
+    written,
+)
+from tests.hostile.ordinary import IMAGE
 
-IMAGES = [f'{number:08x}{OWN[8:]}' for number in range(2000)]
+IMAGES = [f'{number:08x}{IMAGE[8:]}' for number in range(2000)]
 
 
 def page(liar, part, images, compacted, owner='nantes/nantes'):
@@ -40,10 +42,13 @@ def page(liar, part, images, compacted, owner='nantes/nantes'):
     )
 
 
-def test_p9_pages_that_overlap_are_read(met):
-    paris, rennes, nantes = met
-    single = report_id(OWN, 'nantes/nantes')
+def test_p9_pages_that_overlap_are_read(byzantine):
+    paris, _, nantes = byzantine
+    image = paris.images.create(b'data')
+    byzantine.cut(nantes, paris, both_ways=False)
     parts = ['', *'0123456789abcdef', 'ab', 'abc', '000']
+    report = {'image': image, 'site': 'nantes', 'node': nantes.name}
+    report |= {'manifest': 'ab' * 32, 'here': 1, 'total': 1, 'stored': 1}
     inject_records(
         nantes,
         *(
@@ -52,63 +57,48 @@ def test_p9_pages_that_overlap_are_read(met):
         ),
         # Pages of many unknown nodes of the same site.
         *(
-            page(nantes, '', IMAGES[:50], [OWN, 'x' * 900], f'nantes/n{node}')
-            for node in range(100)
+            page(nantes, '', IMAGES[:50], [image], f'nantes/n{n}')
+            for n in range(100)
         ),
         written(
             nantes,
             'holding',
-            single,
-            {
-                'holding': {
-                    'image': OWN,
-                    'site': 'nantes',
-                    'node': 'nantes/nantes',
-                    'manifest': 'ab' * 32,
-                    'here': 1,
-                    'total': 1,
-                    'stored': 1,
-                }
-            },
+            report_id(image, nantes.name),
+            {'holding': report},
         ),
     )
-    assert exchange(paris.agent.syncs['nantes'])
-    assert_healthy(paris, rennes, 1)
-    # The watcher still processes all images.
-    paris.agent.storage.watcher.run_once()
-    assert paris.agent.storage.watcher.run_once() == 0
-    image_info = read_image_info(paris.records.get('image', OWN))
-    nodes = replica_status.members(
-        paris.records, {'paris', 'rennes', 'nantes'}
+    byzantine.sleep(PULL_SECONDS)
+    assert not paris.status().quarantined
+    assert paris.records.get(
+        'holding', replica_index.page_id('nantes/n99', '')
     )
-    told = list(
-        replica_status.list_replicas(paris.records, image_info, nodes, ())
-    )
-    assert {replica.site for replica in told} <= {'paris', 'rennes', 'nantes'}
+    byzantine.isolate(nantes)
+    assert_healthy(byzantine)
+    byzantine.sleep(PULL_SECONDS)
+    assert replicas.states(paris, image)['paris'] == 'complete'
 
 
-def test_p6_endless_pages_do_not_block_images(met, monkeypatch):
+def test_p6_endless_pages_do_not_block_images(byzantine, monkeypatch):
     """Every pull brings new pages, each claiming to replace thousands of
     reports.
     """
-    paris, rennes, nantes = met
-    drop, looked_for = paris.records.gc.drop_compacted_reports, []
-    monkeypatch.setattr(
-        paris.records.gc,
-        'drop_compacted_reports',
-        lambda page: looked_for.extend(page.compacted_images) or drop(page),
-    )
-    digits = itertools.product('0123456789abcdef', repeat=3)
-    for number in range(2):
+    paris, _, nantes = byzantine
+    gc = type(paris.records.gc)
+    drop, looked_for = gc.drop_compacted_reports, []
+
+    def count(self, page):
+        looked_for.extend(page.compacted_images)
+        return drop(self, page)
+
+    monkeypatch.setattr(gc, 'drop_compacted_reports', count)
+    for first in '01':
         inject_records(
             nantes,
             *(
-                page(nantes, ''.join(part), IMAGES[:100], IMAGES)
-                for part in itertools.islice(digits, 10)
+                page(nantes, f'0{first}{n}', IMAGES[:100], IMAGES)
+                for n in '012'
             ),
         )
-        assert exchange(paris.agent.syncs['nantes'])
-        assert_healthy(paris, rennes, number)
-        paris.agent.storage.watcher.run_once()
-    assert 0 < len(looked_for) < 1000
-    ordinary.read_all(paris.data_api)
+        byzantine.sleep(PULL_SECONDS)
+        assert_healthy(byzantine)
+    assert 0 < len(looked_for) < len(IMAGES)

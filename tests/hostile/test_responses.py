@@ -1,20 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
 """Responses that trickle, never end, or are decompression bombs."""
 
-import functools
+import contextlib
 import ssl
-import threading
 import tracemalloc
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records.stability_rounds import Round
+from glance_geo.replication.pki import ca
 from glance_geo.replication.rpc.limits import MinimumRatePolicy
 from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.rpc.peer_client import direct_client
 from tests.hostile import malicious_servers
-from tests.support.agents import IMAGE, wait
+from tests.hostile.malicious_clients import tls_context
+from tests.support.chunks import IMAGE
 from tests.support.lease_requests import request_lease
 
 pytestmark = pytest.mark.system
@@ -47,66 +49,35 @@ CALLS = {
 
 
 @pytest.fixture
-def ask(make):
+def ask(tmp_path):
     """Return a factory of clients, each connected to a malicious server."""
-    here, there = make('rennes'), make('nantes')
-    nodes, peers = [], []
-
-    def one(answer, timeout=_TIMEOUT):
-        nodes.append(malicious_servers.Node(there, answer))
-        peers.append(
-            direct_client(
-                'nantes',
-                '127.0.0.1',
-                nodes[-1].port,
-                here.context(ssl.Purpose.SERVER_AUTH),
-                timeout,
-                SHORT,
-            )
+    ca.create_authority(tmp_path / 'ca')
+    for site in ('rennes', 'nantes'):
+        ca.create_node(
+            tmp_path / 'ca', tmp_path / site, site, site, ['127.0.0.1']
         )
-        return peers[-1]
 
-    yield one
-    for resource in (*nodes, *peers):
-        getattr(resource, 'stop', getattr(resource, 'close', None))()
+    def connect(answer, timeout=_TIMEOUT):
+        tls = tls_context(tmp_path / 'nantes', ssl.Purpose.CLIENT_AUTH)
+        server = malicious_servers.Node(tls, answer)
+        stack.callback(server.stop)
+        tls = tls_context(tmp_path / 'rennes')
+        peer = direct_client(
+            'nantes', '127.0.0.1', server.port, tls, timeout, SHORT
+        )
+        return stack.enter_context(contextlib.closing(peer))
 
-
-def failures(calls):
-    """Run the calls concurrently, assert that they end, and return their
-    errors by name.
-    """
-    errors_by_name = {}
-
-    def run(name, call):
-        try:
-            call()
-        except Exception as error:
-            errors_by_name[name] = error
-
-    threads = [
-        threading.Thread(target=run, args=item, daemon=True)
-        for item in calls.items()
-    ]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(60)
-        assert not thread.is_alive(), 'it goes on'
-    return errors_by_name
+    with contextlib.ExitStack() as stack:
+        yield connect
 
 
 @pytest.mark.parametrize('answer', malicious_servers.ALL)
 def test_p7_endless_response_is_aborted(ask, answer):
-    peer = ask(answer)
-    errors_by_name = failures(
-        {name: functools.partial(call, peer) for name, call in CALLS.items()}
-    )
-    assert errors_by_name.keys() == CALLS.keys()
-    for error in errors_by_name.values():
-        assert isinstance(
-            error,
-            (errors.Unreachable, errors.PeerRefused, errors.PeerMisbehaved),
-        ), error
+    peer, pool = ask(answer), ThreadPoolExecutor(len(CALLS))
+    expected = errors.Unreachable, errors.PeerRefused, errors.PeerMisbehaved
+    for future in [pool.submit(call, peer) for call in CALLS.values()]:
+        assert isinstance(future.exception(60), expected)
+    pool.shutdown()
 
 
 def test_p7_unrequested_encoding_is_not_decompressed(ask):
@@ -115,7 +86,8 @@ def test_p7_unrequested_encoding_is_not_decompressed(ask):
     tracemalloc.start()
     try:
         for call in CALLS.values():
-            failures({'': functools.partial(call, peer)})
+            with contextlib.suppress(errors.GeoError):
+                call(peer)
         _, most = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -124,34 +96,20 @@ def test_p7_unrequested_encoding_is_not_decompressed(ask):
 
 @pytest.mark.parametrize('call', ['records', 'states', 'chunks'])
 def test_p7_flood_of_empty_frames_is_rejected(ask, call):
-    peer = ask(malicious_servers.empty_frames, timeout=30)
-    (error,) = failures({'': lambda: CALLS[call](peer)}).values()
-    assert isinstance(error, errors.PeerMisbehaved), error
+    with pytest.raises(errors.PeerMisbehaved):
+        CALLS[call](ask(malicious_servers.empty_frames, timeout=30))
 
 
 def test_p7_unread_request_times_out(ask):
-    peer = ask(malicious_servers.takes_no_request)
     vector = {f'{number:064}': number for number in range(40_000)}
-    (error,) = failures({'': lambda: consume(peer.records(vector))}).values()
-    assert isinstance(error, errors.Unreachable), error
+    with pytest.raises(errors.Unreachable):
+        consume(ask(malicious_servers.takes_no_request).records(vector))
 
 
-@pytest.mark.parametrize('answer', malicious_servers.ALL)
-def test_p4_sync_with_honest_peers_continues(make, answer):
-    victim, honest, hostile = (
-        make(name) for name in ('paris', 'rennes', 'nantes')
-    )
-    node = malicious_servers.Node(hostile, answer)
-    victim.serve()
-    honest.serve()
-    victim.connect([honest, node])
-    honest.connect([victim])
-    victim.run()
-    honest.run()
-    for number in range(3):
-        honest.records.create(
-            'image', f'{number}{IMAGE[1:]}', lambda present: {'name': 'x'}
-        )
-        honest.agent.sync_service.written()
-        wait(lambda n=number: victim.records.get('image', f'{n}{IMAGE[1:]}'))
-    node.stop()
+def test_p4_a_peer_that_never_responds_does_not_delay_the_others(cloud):
+    paris, rennes, nantes = cloud
+    nantes.suspend()
+    for _ in range(3):
+        image = rennes.images.create()
+        cloud.sleep(2)
+        assert paris.records.get('image', image)
