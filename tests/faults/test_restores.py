@@ -5,32 +5,28 @@ A restored site reuses no sequence number, loses no write acknowledged after
 the restore, and catches up before it accepts writes.
 """
 
+import contextlib
 import copy
 import os
-import shutil
 import sqlite3
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-import webob.exc
 from geolab import uploads
 
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db import api
 from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import fence
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.sync import gc
-from glance_geo.replication.sync.peer_sync import PeerSync
 from glance_geo.replication.sync.pull import pull
+from tests.cloud.images import RequestFailed
 from tests.support import metadata_backends
 from tests.support.backend_images import image
 from tests.support.callers import ADMIN
 from tests.support.convergence import Wire
-from tests.support.peers import peer_table, sync_context
-from tests.support.stored_records import digest_of
 
 SITES = ('paris', 'rennes', 'nantes')
 
@@ -81,64 +77,33 @@ def put_back_beside(directory, files):
 
 
 # -- numbers ------------------------------------------------------------------
-@pytest.mark.parametrize('writes', (1, 5, 31, 32, 40))
+
+
+@pytest.mark.parametrize('writes', [(1, 0, 0), (31, 1, 3), (32, 40, 5)])
 @pytest.mark.parametrize(
     'way', (put_back_in_place, put_back_database, put_back_beside)
 )
-def test_p4_no_sequence_number_is_reused_after_a_restore(
-    tmp_path, way, writes
-):
-    directory = tmp_path / 'data'
-    store = opened(directory)
-    write(store)
+def test_p4_no_sequence_number_is_reused_after_restores(tmp_path, way, writes):
+    """Each restore of one backup is detected, whatever was written between."""
+    store = opened(tmp_path)
+    numbers = [*write(store).context.values()]
     store.backend.close()
-    saved = contents(directory)
-    store = opened(directory)
-    first = store.replication.incarnation
-    for number in range(writes):
-        write(store, f'i{number}')
-    store.backend.close()
-    way(directory, saved)
-    again = opened(directory)
-    assert again.replication.incarnation != first
-    assert write(again, 'new').context == {
-        again.replication.incarnation: writes + 2
-    }
-    # No peer is known, so the site has nothing to wait for.
-    assert not again.replication.stale_reason
-    second = again.replication.incarnation
-    again.backend.close()
-    assert (
-        opened(directory).replication.incarnation == second
-    )  # a plain restart
-
-
-@pytest.mark.parametrize('writes', (0, 1, 3))
-@pytest.mark.parametrize(
-    'way', (put_back_in_place, put_back_database, put_back_beside)
-)
-def test_p4_repeated_restores_of_one_backup_are_detected(
-    tmp_path, way, writes
-):
-    """Each restore is detected, regardless of the number of writes in
-    between.
-    """
-    directory = tmp_path / 'data'
-    store = opened(directory)
-    write(store)
-    store.backend.close()
-    saved = contents(directory)
-    names, used_dots = set(), set()
-    for _ in range(4):
-        store = opened(directory)
-        assert store.replication.incarnation not in names
-        names.add(store.replication.incarnation)
-        for number in range(writes or 2 * (not used_dots)):
-            (dot,) = write(store, f'i{number}').context.items()
-            assert dot not in used_dots
-            used_dots.add(dot)
+    saved, names = contents(tmp_path), set()
+    for count in (*writes, 1):
+        store = opened(tmp_path)
+        name = store.replication.incarnation
+        assert name not in names
+        # No peer is known, so the site has nothing to wait for.
+        assert not store.replication.stale_reason
+        names.add(name)
+        numbers += [write(store, f'i{n}').context[name] for n in range(count)]
         store.backend.close()
-        way(directory, saved)
+        with contextlib.closing(
+            open_backend(f'sqlite:///{tmp_path}/m.db')
+        ) as b:
+            assert RecordStore(b, 'paris').replication.incarnation == name
+        way(tmp_path, saved)
+    assert numbers == sorted(set(numbers))
 
 
 @pytest.mark.parametrize('while_open', (True, False))
@@ -166,49 +131,28 @@ def test_p4_redis_restored_twice_reuses_no_dot(tmp_path, while_open):
     store.backend.close()
 
 
-def test_p4_disk_rollback_across_a_reboot_renews_the_incarnation(
+def test_p4_a_reboot_renews_the_incarnation_and_delays_no_write(
     tmp_path, monkeypatch
 ):
-    """The whole disk is consistent, so no file reveals the rollback."""
-    directory = tmp_path / 'data'
-    store = opened(directory)
-    write(store)
-    first = store.replication.incarnation
-    store.backend.close()
-    saved = contents(directory)
-    store = opened(directory)
-    for number in range(5):
-        write(store, f'i{number}')
-    store.backend.close()
-    put_back_in_place(directory, saved)
-    for path in os.scandir(fence.DEFAULT_DIRECTORY):
-        os.unlink(path)
-    monkeypatch.setattr(fence, 'boot_id', lambda: 'next-boot')
-    again = opened(directory)
-    assert again.replication.incarnation != first
-    assert again.replication.vector() == {
-        first: 1,
-        again.replication.incarnation: 1,
-    }
-    second = again.replication.incarnation
-    again.backend.close()
-    assert opened(directory).replication.incarnation == second
-
-
-def test_p4_rebooted_host_accepts_writes_immediately(tmp_path, monkeypatch):
-    """Without evidence of missing writes, the site does not wait (P3)."""
+    """No file would reveal a rollback of the whole disk (P4). Without evidence
+    of missing writes, the site does not wait (P3).
+    """
     store = opened(tmp_path)
     store.replication.advance({'rennes.1': 4})
     write(store)
+    first = store.replication.incarnation
     store.backend.close()
     monkeypatch.setattr(fence, 'boot_id', lambda: 'next-boot')
     again = opened(tmp_path)
-    assert again.replication.incarnation != store.replication.incarnation
-    assert not again.replication.stale_reason
+    second = again.replication.incarnation
+    assert again.replication.vector() == {'rennes.1': 4, first: 1, second: 1}
+    assert second != first and not again.replication.stale_reason
     write(again)
+    again.backend.close()
+    assert opened(tmp_path).replication.incarnation == second
 
 
-def test_p4_processes_agree_on_a_detected_rollback(tmp_path):
+def test_p4_processes_agree_on_a_rollback_and_on_its_end(tmp_path):
     store = opened(tmp_path)
     store.replication.advance({'rennes.1': 4})
     write(store)
@@ -229,7 +173,12 @@ def test_p4_processes_agree_on_a_detected_rollback(tmp_path):
         )
         == 1
     )
+    # "site resume" allows writes, but only a peer ends the stale state.
+    store.rollbacks.force_writes()
+    write(third)
+    assert third.replication.stale_reason
     other.rollbacks.mark_caught_up()
+    assert not store.replication.stale_reason
     for handle in (store, other, third):
         write(handle)
 
@@ -289,8 +238,6 @@ def test_p4_without_a_fence_dir_each_start_renews_the_incarnation(
 
 def test_p4_concurrent_writers_are_no_restore(tmp_path):
     """The fence does not mistake a slow writer for a rollback."""
-    import threading
-
     stores = [opened(tmp_path) for _ in range(3)]
     names = {store.replication.incarnation for store in stores}
 
@@ -298,15 +245,8 @@ def test_p4_concurrent_writers_are_no_restore(tmp_path):
         for number in range(60):
             write(store, f'{place}-{number}')
 
-    threads = [
-        threading.Thread(target=run, args=(store, place))
-        for place, store in enumerate(stores)
-        for _ in range(2)
-    ]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+    with ThreadPoolExecutor(6) as pool:
+        list(pool.map(run, stores * 2, 'abcdef'))
     assert names == {opened(tmp_path).replication.incarnation}
     assert fence.Fence('x', f'{tmp_path}/m.db-number').number() == 360
 
@@ -448,103 +388,41 @@ def test_p4_incoming_gossip_reveals_a_rollback():
 
 
 # -- catching up --------------------------------------------------------------
-def collect_tombstones(stores):
-    gossip(stores)
-    for store in stores.values():
-        gc.collect_tombstones(store, list(stores), 0, gc.TombstoneStats())
 
 
-def peer_sync(stores, at, to):
-    peer = Wire(stores[at], stores[to])
-    peer.vector, peer.notify = None, lambda news: None
-    peers = peer_table(at, stores[at], [peer])
-    return PeerSync(
-        sync_context(Runtime.system(), stores[at], peers), peers[to]
-    )
-
-
-def test_p4_restored_site_returns_503_until_caught_up(tmp_path):
-    """An image whose tombstone was collected meanwhile does not reappear."""
-    url = f'sqlite:///{tmp_path}/m.db'
-    here = api.load(url, site='paris')
-    stores = {'paris': here.records, **sites('rennes')}
-    gone, stays = image(1)['id'], image(2)['id']
-    for number in (1, 2):
-        here.image_create(ADMIN, image(number))
-    sync_all(stores)
-    gossip(stores)
-    here.close()
-    shutil.copy(tmp_path / 'm.db', tmp_path / 'backup')
-    here = api.load(url, site='paris')
-    stores['paris'] = here.records
-    write(stores['paris'], 'later')
-    uploads.delete(stores['rennes'], gone)
-    sync_all(stores)
-    collect_tombstones(stores)
-    assert stores['rennes'].get('image', gone) is None
-    here.close()
-    (tmp_path / 'm.db').write_bytes((tmp_path / 'backup').read_bytes())
-    here = api.load(url, site='paris')
-    stores['paris'] = here.records
-    with pytest.raises(webob.exc.HTTPServiceUnavailable) as caught:
-        here.image_update(ADMIN, gone, {'name': 'patched'})
-    assert caught.value.headers['Retry-After']
-    assert 'glance-geo site resume' in str(caught.value.__cause__)
-    assert here.image_get(ADMIN, stays)  # reads go on
+@pytest.mark.parametrize('is_forced', [False, True])
+def test_p4_a_restored_site_resurrects_no_image(make_cloud, is_forced):
+    """Its tombstone was collected meanwhile. Writes wait for the catch-up,
+    unless an operator forces them.
+    """
+    paris, rennes = cloud = make_cloud('paris', 'rennes', geo_trash_days=0)
+    gone, stays = paris.images.create(), paris.images.create()
+    cloud.sync()
+    paris.stop()
+    saved = (paris.data / 'metadata.db').read_bytes()
+    paris.start()
+    later = paris.images.create()
+    rennes.images.delete(gone)
+    cloud.wait_for(lambda: not rennes.records.get('image', gone), 300)
+    paris.stop()
+    (paris.data / 'metadata.db').write_bytes(saved)
+    with pytest.raises(RequestFailed, match='HTTP 503') as caught:
+        paris.images.update(gone, name='patched')
+    response = caught.value.__cause__
+    assert response.headers['Retry-After']
+    assert 'glance-geo site resume' in str(response.__cause__)
     # An invalid request gets its own error instead of a 503.
     with pytest.raises(Exception, match='No image found'):
-        here.image_update(ADMIN, image(9)['id'], {'name': 'patched'})
-    peer_sync(stores, 'paris', 'rennes').run_once()
-    assert stores['paris'].get('image', gone) is None
-    here.image_update(ADMIN, stays, {'name': 'patched'})
-    assert stores['paris'].get('image', 'later')
-    sync_all(stores)
-    assert stores['rennes'].get('image', gone) is None
-
-
-def test_p4_write_after_a_rollback_resurrects_no_image(tmp_path):
-    """After a forced or undetected restore, deletion markers prevent
-    resurrection.
-    """
-    stores = sites('paris', 'rennes')
-    write(stores['paris'], 'i', name='x', owner='p')
-    sync_all(stores)
-    gossip(stores)
-    saved = snapshot(stores['paris'])
-    write(stores['paris'], 'later')
-    sync_all(stores)
-    uploads.delete(stores['rennes'], 'i')
-    sync_all(stores)
-    collect_tombstones(stores)
-    roll_back(stores['paris'], saved)
-    stores['paris'].rollbacks.renew_incarnation()
-    write(stores['paris'], 'i', name='patched')
-    sync_all(stores)
-    assert stores['rennes'].get('image', 'i') is None
-    peer_sync(stores, 'paris', 'rennes').maintenance.audit()
-    assert stores['paris'].get('image', 'i') is None
-    assert [saved.key for saved in stores['paris'].quarantine.pending()] == [
-        'image/i'
-    ]
-    assert digest_of(stores['paris']) == digest_of(stores['rennes'])
-
-
-def test_p3_operator_can_force_writes_at_an_isolated_site(tmp_path):
-    store = opened(tmp_path)
-    store.replication.advance({'rennes.1': 4})
-    write(store)
-    with sqlite3.connect(tmp_path / 'm.db') as raw:
-        raw.execute('UPDATE numbers SET put = 0')
-    again = opened(tmp_path)
-    with pytest.raises(errors.SiteStale):
-        write(again)
-    store.rollbacks.force_writes()  # another process: the command
-    write(again)
-    assert again.replication.stale_reason
-    # The site stays stale until it reaches a peer.
-    again.rollbacks.mark_caught_up()
-    assert not store.replication.stale_reason
-    write(store)
+        paris.api.db.image_update(ADMIN, image(9)['id'], {'name': 'patched'})
+    if is_forced:
+        paris.run('site', 'resume')
+        paris.images.update(gone, name='patched')
+    cloud.start()
+    cloud.wait_for(lambda: not paris.status().stale_reason)
+    paris.images.update(stays, name='patched')
+    assert all(node.images.list().keys() == {stays, later} for node in cloud)
+    if is_forced:
+        assert f'image/{gone}' in [e.key for e in paris.status().quarantined]
 
 
 def test_p4_tombstone_gc_waits_for_a_rolled_back_site():

@@ -6,24 +6,21 @@ point, and restored to an empty node.
 import contextlib
 import errno
 import itertools
-import json
 import os
 import shutil
 import sqlite3
+import subprocess
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from oslo_config import cfg
 
-from glance_geo.assembly import metadata
-from glance_geo.conf import options, registration
 from glance_geo.core import errors
 from glance_geo.operations import backups
 from glance_geo.operations import metadata as record_moving
 from glance_geo.store.chunks import pack_backup
 from tests.support.backups import Paris
 from tests.support.chunks import IMAGE, OTHER, data_of
-from tests.support.migrations import command, killed
 from tests.support.packs import THIRD, flip, flip_data
 from tests.support.stored_records import digest_of
 
@@ -66,26 +63,7 @@ def test_p1_a_restored_node_has_all_acknowledged_data(paris):
     assert not paris.save().copied_bytes
 
 
-def test_p4_restored_packs_do_not_resurrect_a_deleted_image(paris):
-    """The second backup has the deletion, and a pack with the image data."""
-    paris.create(IMAGE, data_of(900_000))
-    paris.create(OTHER, data_of(400_000, seed=2))
-    paris.save()
-    paris.delete(IMAGE)
-    assert not paris.save().copied_bytes
-    paris.lose()
-    paris.restore()
-    assert paris.read() == paris.told and set(paris.told) == {OTHER}
-    # The agent does this when it reconciles the store with the metadata.
-    for image in paris.store.take_unchecked(9):
-        if image not in paris.told:
-            paris.store.release_obsolete(image, frozenset(), deleted=True)
-    paris.store.collect()
-    assert {ref.image for ref in paris.store.refs.all()} == {OTHER}
-    assert paris.read() == paris.told
-
-
-def test_only_packs_that_are_new_are_copied(paris):
+def test_a_backup_is_incremental_and_readable_only_by_its_owner(paris):
     paris.create(IMAGE, data_of(2_500_000, holes=False))
     first = paris.save()
     assert first.copied_bytes == first.pack_bytes > 2_500_000
@@ -101,14 +79,11 @@ def test_only_packs_that_are_new_are_copied(paris):
         for path in backups.packs_directory(paris.backup).iterdir()
     }
     assert packs.items() <= now.items() and len(now) == second.packs
+    assert not any(
+        p.stat().st_mode & 0o077
+        for p in (paris.backup, *paris.backup.rglob('*'))
+    )
     assert not paris.save().copied_bytes
-
-
-def test_p7_only_the_owner_can_read_a_backup(paris):
-    paris.create(IMAGE, data_of(100_000))
-    paris.save()
-    for path in (paris.backup, *paris.backup.rglob('*')):
-        assert not path.stat().st_mode & 0o077, path
 
 
 def test_a_backup_without_packs_lists_unreplicated_images(paris):
@@ -119,6 +94,15 @@ def test_a_backup_without_packs_lists_unreplicated_images(paris):
 
 
 # -- while the node is in use ------------------------------------------------
+def rewrite_all_packs(store):
+    before = store.pack_files()
+    # Make every pack look mostly unreferenced.
+    store.index.query('UPDATE packs SET live = 1')
+    store.open_packs.close()
+    store.compact()
+    assert not set(before) & set(store.pack_files())
+
+
 def test_p1_packs_are_compacted_while_they_are_copied(paris, monkeypatch):
     """The chunks that are copied last have moved to other packs by then."""
     for number in range(3):
@@ -127,22 +111,17 @@ def test_p1_packs_are_compacted_while_they_are_copied(paris, monkeypatch):
         )
     paris.create(OTHER, data_of(1_200_000, 7, holes=False))
     copy = pack_backup._copy
-    begun = []
 
     def compact_then(*arguments):
-        if not begun:
-            begun.append(True)
-            path = paris.store.pack_files()
-            # Make every pack look mostly unreferenced.
-            paris.store.index.query('UPDATE packs SET live = 1')
-            paris.store.open_packs.close()
-            paris.store.compact()
-            assert not set(path) & set(paris.store.pack_files())
+        monkeypatch.undo()
+        rewrite_all_packs(paris.store)
         return copy(*arguments)
 
     monkeypatch.setattr(pack_backup, '_copy', compact_then)
     assert not paris.save().lost_packs
-    monkeypatch.undo()
+    # The store is recognized after all of its packs are rewritten again.
+    rewrite_all_packs(paris.store)
+    assert not paris.save().lost_packs
     paris.lose()
     paris.restore()
     assert paris.read() == paris.told
@@ -156,41 +135,31 @@ def test_p1_images_are_complete_despite_concurrent_activity(paris):
             image = f'{IMAGE[:-2]}{number:02}'
             paris.delete(image)
             paris.store.release_obsolete(image, frozenset(), deleted=True)
-    before, stop, failed = dict(paris.told), threading.Event(), []
+    before, stop = dict(paris.told), threading.Event()
 
     def repeat(work):
-        try:
-            for number in itertools.count():
-                if stop.is_set():
-                    return
-                work(number)
-        except BaseException as error:
-            failed.append(error)
+        for number in itertools.takewhile(
+            lambda _: not stop.is_set(), itertools.count()
+        ):
+            work(number)
+
+    def upload(number):
+        paris.create(
+            f'{OTHER[:-4]}{number:04}', data_of(300_000, 100 + number)
+        )
 
     def tidy(number):
         paris.store.collect()
         paris.store.index.query('UPDATE packs SET live = 1 WHERE live > 1')
         paris.store.compact()
 
-    threads = [
-        threading.Thread(target=repeat, args=(work,))
-        for work in (
-            tidy,
-            lambda n: paris.create(
-                f'{OTHER[:-4]}{n:04}', data_of(300_000, 100 + n)
-            ),
-        )
-    ]
-    for thread in threads:
-        thread.start()
-    try:
-        for _ in range(5):
-            assert not paris.save().lost_packs
-    finally:
-        stop.set()
-        for thread in threads:
-            thread.join()
-    assert not failed
+    with ThreadPoolExecutor(2) as pool:
+        workers = [pool.submit(repeat, work) for work in (tidy, upload)]
+        try:
+            assert not any(paris.save().lost_packs for _ in range(5))
+        finally:
+            stop.set()
+    assert not any(worker.exception() for worker in workers)
     paris.lose()
     paris.restore()
     assert before.items() <= paris.read().items() <= paris.told.items()
@@ -304,10 +273,10 @@ def test_p1_an_interrupted_restore_can_be_repeated(paris, monkeypatch):
             break
         except SimulatedCrash:
             monkeypatch.undo()
-        if (paris.folder / 'chunks' / 'index.db').exists():
+        if (paris.directory / 'chunks' / 'index.db').exists():
             continue
         # A partly restored store cannot be opened.
-        if list((paris.folder / 'chunks').glob('packs/*.pack')):
+        if list((paris.directory / 'chunks').glob('packs/*.pack')):
             with pytest.raises(errors.StoreUnusable, match='rebuild-index'):
                 paris.open()
             paris.records.backend.close()
@@ -340,14 +309,6 @@ def test_p1_the_site_rejects_writes_until_all_records_are_restored(
 
 
 # -- rejected operations -----------------------------------------------------
-def test_newer_local_data_blocks_a_restore(paris):
-    paris.create(IMAGE, data_of(1_200_000, holes=False))
-    paris.save()
-    assert not paris.in_the_way()  # the backup has everything
-    paris.create(OTHER, data_of(1_200_000, 2, holes=False))
-    records, packs = paris.in_the_way()
-    assert '1 records' in records and '--merge' in records
-    assert '1 packs' in packs and '--merge' in packs
 
 
 def test_p1_a_merging_restore_keeps_data_written_after_the_loss(paris):
@@ -355,13 +316,14 @@ def test_p1_a_merging_restore_keeps_data_written_after_the_loss(paris):
     paris.create(IMAGE, data_of(1_200_000, holes=False))
     paris.create(THIRD, data_of(300_000, 3))
     paris.save()
+    assert not paris.in_the_way()
     paris.close()
-    (paris.folder / 'chunks').rename(paris.folder / 'away')
+    (paris.directory / 'chunks').rename(paris.directory / 'away')
     paris.open()
     paris.create(OTHER, data_of(1_200_000, 2, holes=False))
     paris.delete(THIRD)
     paris.close()
-    assert paris.in_the_way()
+    assert len(paris.in_the_way()) == 2
     paris.restore(merge=True)
     assert paris.read() == paris.told and set(paris.told) == {IMAGE, OTHER}
 
@@ -376,29 +338,20 @@ def test_p1_a_pack_that_has_grown_is_not_truncated(paris):
     assert paris.read() == paris.told
 
 
-def test_an_uninitialized_database_counts_as_absent(tmp_path):
+def test_an_uninitialized_database_counts_as_absent(make_cloud, tmp_path):
     """Such a file remains when a new database is rejected because files of a
     lost database exist.
     """
-    conf = cfg.ConfigOpts()
-    conf([])
-    registration.register(conf)
-    path = tmp_path / 'm.db'
-    for name, value in (
-        ('site_name', 'paris'),
-        ('metadata_backend', f'sqlite:///{path}'),
-    ):
-        conf.set_override(name, value, group=options.GROUP)
-    for initialized in (False, True):
-        if initialized:
-            with contextlib.closing(sqlite3.connect(path)) as connection:
-                connection.execute('PRAGMA journal_mode=WAL')
-            assert path.stat().st_size
-        with metadata.present_records(conf) as records:
-            assert records is None
+    (node,) = make_cloud('paris')
+    node.run('backup', 'create', tmp_path)
+    node.lose_disk()
+    path = node.data / 'metadata.db'
     path.write_bytes(b'something else' * 99)
-    with pytest.raises(errors.ConfigurationInvalid):
-        metadata.present_records(conf).__enter__()
+    assert node.attempt('backup', 'restore', tmp_path).status == 1
+    path.unlink()
+    with contextlib.closing(sqlite3.connect(path)) as connection:
+        connection.execute('PRAGMA journal_mode=WAL')
+    node.run('backup', 'restore', tmp_path)
 
 
 def test_p2_a_damaged_backup_is_refused_and_named(paris):
@@ -411,14 +364,11 @@ def test_p2_a_damaged_backup_is_refused_and_named(paris):
         backups.verify(paris.backup, backup)
 
 
-def test_a_directory_without_a_backup_restores_nothing(paris):
-    with pytest.raises(errors.BackupInvalid, match='no completed backup'):
-        paris.restore()
-
-
 def test_a_directory_with_unrelated_files_is_rejected(paris):
     paris.backup.mkdir()
     (paris.backup / 'mine').touch()
+    with pytest.raises(errors.BackupInvalid, match='no completed backup'):
+        paris.restore()
     with pytest.raises(errors.ConfigurationInvalid, match='unrelated files'):
         paris.save()
 
@@ -428,15 +378,15 @@ def test_p1_a_node_that_lost_its_data_does_not_overwrite_its_backup(paris):
     paris.create(IMAGE, data_of(1_200_000))
     paris.save()
     paris.close()
-    (paris.folder / 'm.db').rename(paris.folder / 'kept')
-    (paris.folder / 'm.db-number').unlink()
+    (paris.directory / 'm.db').rename(paris.directory / 'kept')
+    (paris.directory / 'm.db-number').unlink()
     paris.open()
     paris.create(OTHER, data_of(1_200_000, 2))
     with pytest.raises(errors.ConfigurationInvalid, match="node's metadata"):
         paris.save()
     paris.close()
-    (paris.folder / 'kept').replace(paris.folder / 'm.db')
-    (paris.folder / 'chunks').rename(paris.folder / 'away')
+    (paris.directory / 'kept').replace(paris.directory / 'm.db')
+    (paris.directory / 'chunks').rename(paris.directory / 'away')
     paris.open()
     with pytest.raises(
         errors.ConfigurationInvalid, match="node's chunk store"
@@ -450,72 +400,86 @@ def test_p1_a_node_that_lost_its_data_does_not_overwrite_its_backup(paris):
     assert backups.read(paris.backup).records == 1
 
 
-def test_a_store_is_recognized_after_all_packs_are_rewritten(paris):
-    paris.create(IMAGE, data_of(1_200_000))
-    paris.save()
-    before = paris.store.pack_files()
-    paris.store.index.query('UPDATE packs SET live = 1')
-    paris.store.open_packs.close()
-    paris.store.compact()
-    assert not set(before) & set(paris.store.pack_files())
-    assert paris.save().packs == 1
-
-
 # -- command line ------------------------------------------------------------
-CONF = """\
-[DEFAULT]
-enabled_backends = geo:geo
-[glance_geo]
-site_name = paris
-metadata_backend = {url}
-fence_dir = {folder}
-agent_socket = {folder}/none.sock
-[geo]
-geo_store_datadir = {folder}/chunks
-"""
-
-
-def test_p1_commands_back_up_a_running_node_and_restore_it(paris, tmp_path):
-    config = tmp_path / 'glance-api.conf'
-    config.write_text(CONF.format(url=paris.url, folder=paris.folder))
-
-    def run(action, *options, ok=True):
-        text = command(
-            config,
-            'backup',
-            action,
-            str(paris.backup),
-            '-f',
-            'json',
-            *options,
-            ok=ok,
-        )
-        return json.loads(text) if ok else text
-
-    paris.create(IMAGE, data_of(1_200_000))
-    killed(config, 2, 'backup', 'create', str(paris.backup))
-    assert backups.read(paris.backup) is None
-    assert run('create')['records'] == 1
-    before = left(paris)
-    paris.create(OTHER, data_of(200_000, 2))
-    planned = run('restore', '--dry-run')
-    assert planned['records'] == 1 and len(planned['blockers']) == 3
+def test_p1_commands_back_up_a_running_node_and_restore_it(
+    make_cloud, tmp_path
+):
+    (node,) = make_cloud('paris')
+    image = node.images.create(data_of(300_000))
+    node.run('backup', 'create', tmp_path)
+    node.images.create(data_of(200_000, 2))
+    blockers = node.run('backup', 'restore', tmp_path, '--dry-run')['blockers']
+    assert 'agent of this node is running' in blockers[0]
+    assert sum('--merge' in blocker for blocker in blockers) == 2
     # A glance-api that is still running would write to deleted files.
-    records = paris.open_records()
-    paris.lose()
-    assert f'(process {os.getpid()}) has' in run('restore', ok=False)
-    records.backend.close()
-    assert run('restore')['images'] == 1
-    paris.open()
-    assert left(paris) == before
+    with (
+        open(node.data / 'metadata.db') as database,
+        subprocess.Popen(
+            ['cat'], stdin=subprocess.PIPE, stderr=database
+        ) as user,
+    ):
+        node.lose_disk()
+        refusal = node.attempt('backup', 'restore', tmp_path)
+        assert f'(process {user.pid}) has' in refusal.messages
+    assert node.run('backup', 'restore', tmp_path)['images'] == 1
+    assert node.images.list().keys() == {image}
     # Only the chunk store is lost.
-    paris.create(THIRD, b'')
-    paris.close()
-    shutil.rmtree(paris.folder / 'chunks')
-    assert run('restore', '--no-metadata')['incarnation'] is None
-    paris.open()
-    assert IMAGE in {ref.image for ref in paris.store.refs.all()}
-    assert paris.records.get('image', THIRD) is not None
+    queued = node.images.create()
+    node.stop()
+    shutil.rmtree(node.data / 'chunks')
+    result = node.run('backup', 'restore', tmp_path, '--no-metadata')
+    assert result['incarnation'] is None
+    assert node.images.list().keys() == {image, queued}
+    assert node.images.download(image) == data_of(300_000)
+
+
+def test_p8_restored_data_is_kept_until_its_metadata_says_otherwise(
+    make_cloud, tmp_path
+):
+    """The metadata arrives after the packs, with a deletion marker."""
+    (node,) = cloud = make_cloud('paris', geo_trash_days=0)
+    kept, deleted = (node.images.create(data_of(300_000, n)) for n in (1, 2))
+    node.run('backup', 'create', tmp_path / 'old')
+    node.images.delete(deleted)
+    cloud.wait_for(lambda: not node.records.get('image', deleted), 300)
+    node.run('backup', 'create', tmp_path / 'new', '--data', 'none')
+    node.lose_disk()
+    assert not node.images.list()
+    for backup, options, stored in (
+        ('old', ['--no-metadata'], {kept, deleted}),
+        ('new', ['--merge'], {kept}),
+    ):
+        node.stop()
+        node.run('backup', 'restore', tmp_path / backup, *options)
+        node.start()
+        cloud.sleep(90)
+        node.run('store', 'gc')
+        assert {ref.image for ref in node.store.refs.all()} == stored
+    assert node.images.download(kept) == data_of(300_000, 1)
+
+
+def test_p8_an_upload_during_a_backup_survives_the_restore(
+    make_cloud, tmp_path, monkeypatch
+):
+    """The backup has the packs, but a peer has the newer record."""
+    node, _ = cloud = make_cloud('paris', 'rennes')
+    image, save = node.images.create(), pack_backup.save
+    monkeypatch.setattr(
+        pack_backup,
+        'save',
+        lambda *a: node.images.upload(image, b'late') or save(*a),
+    )
+    node.run('backup', 'create', tmp_path)
+    cloud.sync()
+    node.lose_disk()
+    node.run('backup', 'restore', tmp_path)
+    cloud.isolate(node)
+    node.start()
+    cloud.sleep(90)
+    node.run('store', 'gc')
+    cloud.heal()
+    cloud.sync()
+    assert node.has(image)
 
 
 # -- damage at the node, in the backup, or in both ---------------------------

@@ -1,15 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """Listing, showing, restoring and discarding quarantined records."""
 
-import json
-
 import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.core.records.record import Creation, Record, Sibling
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db import api
 from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
@@ -18,7 +15,6 @@ from glance_geo.replication.sync.pull import pull
 from tests.property.sync import Peer
 from tests.support import audits, metadata_backends
 from tests.support.damage import damage
-from tests.support.migrations import SITE, command, configure
 
 DELETED = {'status': 'deleted', 'deleted': True, 'deleted_at': 1}
 
@@ -115,56 +111,35 @@ def test_an_invalid_record_from_a_peer_cannot_be_restored(store):
     assert not list(quarantine.list_entries(store))
 
 
-def configured(tmp_path):
-    url = f'sqlite:///{tmp_path}/paris.db'
-    data_api = api.load(url, site=SITE)
-    for id in ('i', 'k'):
-        data_api.records.create(
-            'namespace',
-            id,
-            lambda present, id=id: {'id': 7, 'description': f'about {id}'},
-        )
-    return data_api, configure(tmp_path, url)
-
-
-def test_the_commands_list_show_restore_and_discard(tmp_path):
-    data_api, config = configured(tmp_path)
-    damage(data_api.records, 'namespace/i', 'cut short')
-    data_api.records.quarantine.add(
-        'dropped',
-        'namespace/k',
-        'the record was permanently deleted at other sites',
-        codec.encode(data_api.records.get('namespace', 'k')),
+def test_the_commands_list_show_restore_and_discard(make_cloud):
+    (node,) = make_cloud('paris')
+    node.stop()
+    for id in 'ik':
+        node.records.create('namespace', id, lambda _: {'description': 'text'})
+    damage(node.records, 'namespace/i', 'cut short')
+    value = codec.encode(node.records.get('namespace', 'k'))
+    node.records.quarantine.add('dropped', 'namespace/k', 'a reason', value)
+    node.records.update(
+        'namespace', 'k', lambda _: {'deleted': True, 'deleted_at': 1}
     )
-    data_api.records.update(
-        'namespace', 'k', lambda present: {'deleted': True, 'deleted_at': 1}
+    gone, bad = sorted(
+        node.run('quarantine', 'list'), key=lambda row: row['kind']
     )
-    listed = {
-        row['kind']: row
-        for row in json.loads(
-            command(config, 'quarantine', 'list', '-f', 'json')
-        )
-    }
-    assert listed['unreadable']['record'] == 'namespace/i'
-    assert 'discard' in listed['unreadable']['advice']
-    details = json.loads(
-        command(
-            config, 'quarantine', 'show', '-f', 'json', listed['dropped']['id']
-        )
-    )
-    assert details['values']['description'] == 'about k'
-    output = command(
-        config, 'quarantine', 'restore', listed['dropped']['id'], '-f', 'json'
-    )
-    assert json.loads(output) == {'kind': 'namespace', 'id': 'k'}
+    assert bad['record'] == 'namespace/i' and 'discard' in bad['advice']
     assert (
-        resolved_values(data_api.records.get('namespace', 'k'))['description']
-        == 'about k'
+        node.run('quarantine', 'show', gone['id'])['values']['description']
+        == 'text'
     )
-    command(config, 'quarantine', 'discard', listed['unreadable']['id'])
-    assert data_api.records.get('namespace', 'i') is None
-    assert not json.loads(command(config, 'quarantine', 'list', '-f', 'json'))
-    data_api.close()
+    assert node.run('quarantine', 'restore', gone['id']) == {
+        'kind': 'namespace',
+        'id': 'k',
+    }
+    assert not resolved_values(node.records.get('namespace', 'k')).get(
+        'deleted'
+    )
+    node.run('quarantine', 'discard', bad['id'])
+    assert node.records.get('namespace', 'i') is None
+    assert not node.run('quarantine', 'list')
 
 
 def test_the_quarantine_survives_a_bootstrap(store):

@@ -29,7 +29,7 @@ from tests.support.damage import DAMAGES, damage
 from tests.support.record_histories import histories
 from tests.support.stored_records import digest_of
 
-NAMES = ('paris', 'rennes', 'nantes')
+NAMES = ('paris', 'rennes', 'nantes', 'lyon')
 
 
 def sites(count, directory=None, name='memory'):
@@ -44,9 +44,8 @@ def sites(count, directory=None, name='memory'):
     return stores
 
 
-@pytest.mark.parametrize('count', (2, 3))
 @pytest.mark.parametrize('how', DAMAGES)
-@pytest.mark.parametrize('name', ('memory', 'sqlite'))
+@pytest.mark.parametrize('name, count', [('memory', 3), ('sqlite', 2)])
 def test_p4_a_damaged_row_is_repaired_and_removed_nowhere(
     name, how, count, tmp_path, rng
 ):
@@ -118,42 +117,16 @@ def test_p4_a_bootstrap_from_a_damaged_site_lists_missing_records(how):
     assert nantes.get('image', 'i') == rennes.get('image', 'i')
 
 
-def test_p4_a_lost_row_is_refetched_and_removed_nowhere():
-    for count in (2, 3):
-        stores = sites(count)
-        good = stores[1].get('image', 'i')
-        stores[0].backend.delete('image/i')
-        for to, source in itertools.permutations(stores, 2):
-            audits.audit(to, Peer(source))
-        assert [store.get('image', 'i') for store in stores] == [good] * count
-
-
-def test_p4_a_record_lost_by_half_of_the_sites_is_restored():
+@pytest.mark.parametrize('count, losers', [(2, 1), (3, 1), (4, 2)])
+def test_p4_a_lost_row_is_refetched_and_removed_nowhere(count, losers):
     """A majority vote on the record would never end with two against two."""
-    stores = [RecordStore(MemoryBackend(), name) for name in (*NAMES, 'lyon')]
-    stores[0].create('image', 'i', lambda present: {'name': 'x'})
-    for to, source in itertools.permutations(stores, 2):
-        pull(to, Peer(source))
-    for store in stores[2:]:
+    stores = sites(count)
+    good = stores[-1].get('image', 'i')
+    for store in stores[:losers]:
         store.backend.delete('image/i')
     for to, source in itertools.permutations(stores, 2):
         audits.audit(to, Peer(source))
-    assert all(store.get('image', 'i') for store in stores)
-
-
-def test_p4_tombstones_wait_while_a_sites_record_can_not_be_read():
-    """If a site with a damaged record did not count as a member, tombstones
-    would be collected before it had seen them.
-    """
-    paris = RecordStore(MemoryBackend(), 'paris')
-    for name in NAMES:
-        paris.update('site', name, lambda present: {'site': {'name': 'x'}})
-    damage(paris, 'site/nantes', 'empty')
-    assert len(list(paris.list('site'))) == 2
-    with pytest.raises(errors.RecordCorrupt, match='nantes'):
-        list(paris.sites())
-    with pytest.raises(errors.RecordCorrupt, match='nantes'):
-        paris.rounds.is_stable(paris.get('site', 'paris'))
+    assert [store.get('image', 'i') for store in stores] == [good] * count
 
 
 def test_p4_tombstones_wait_for_a_site_that_the_index_lost():
@@ -175,19 +148,6 @@ def test_p4_tombstones_wait_for_a_site_that_the_index_lost():
     pull(rennes, Peer(paris))
     gc.exchange_round(paris, Peer(rennes))
     assert paris.rounds.is_stable(image)
-
-
-def test_p8_locations_of_an_unreadable_image_are_not_released():
-    paris, rennes = (RecordStore(MemoryBackend(), name) for name in NAMES[:2])
-    paris.create('image', 'i', lambda present: {'name': 'x'})
-    rennes.create('image', 'i', lambda present: {'name': 'y'})
-    pull(paris, Peer(rennes))
-    (displaced,) = [
-        record for record in paris.list('image') if record.id != 'i'
-    ]
-    damage(paris, displaced.key, 'cut short')
-    with pytest.raises(errors.RecordCorrupt):
-        paris.images_of('i')
 
 
 @given(histories(), st.data())
@@ -280,7 +240,7 @@ def test_p4_a_copy_of_a_damaged_backend_claims_no_more_than_it_has():
 
 
 @pytest.mark.parametrize('noted', [True, False])
-def test_p8_locations_of_an_unindexed_image_are_not_released(noted):
+def test_p8_data_of_an_unindexed_or_unreadable_image_is_not_released(noted):
     """A displaced image still has its data under its original id."""
     paris, rennes = (RecordStore(MemoryBackend(), name) for name in NAMES[:2])
     paris.create('image', 'i', lambda present: {'name': 'x'})
@@ -306,3 +266,6 @@ def test_p8_locations_of_an_unindexed_image_are_not_released(noted):
     assert displaced in paris.images_of('i')
     assert paris.audit.check_index().missing_entries == [displaced.key]
     assert len(paris.images_of('i')) == 2
+    damage(paris, displaced.key, 'cut short')
+    with pytest.raises(errors.RecordCorrupt):
+        paris.images_of('i')

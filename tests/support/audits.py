@@ -50,7 +50,7 @@ def ranges_response(digest_cache, sums):
     return anti_entropy.answer_ranges(digest_cache, RangesRequest(sums)).ranges
 
 
-def audit_over_flaky_link(upkeep, link, rng, most):
+def audit_over_flaky_link(periodic, link, rng, most):
     """Finish an audit over a link that keeps failing; count the failures.
 
     :param most: exclusive upper bound of the calls before each failure
@@ -59,9 +59,9 @@ def audit_over_flaky_link(upkeep, link, rng, most):
     while True:
         link.left = rng.randrange(most)
         try:
-            upkeep.audit()
+            periodic.audit()
             return cuts
         except errors.Unreachable:
             cuts += 1
-            assert not upkeep.unfinished, 'it waits for the link'
+            assert not periodic.unfinished, 'it waits for the link'
             assert cuts < 500

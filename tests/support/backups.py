@@ -24,23 +24,23 @@ class Paris:
     :ivar told: image -> digest of its data, for images that were not deleted
     """
 
-    def __init__(self, folder, backup):
-        self.folder, self.backup = folder, backup
+    def __init__(self, directory, backup):
+        self.directory, self.backup = directory, backup
         self.told = {}
         self.open()
 
     @property
     def url(self):
-        return f'sqlite:///{self.folder}/m.db'
+        return f'sqlite:///{self.directory}/m.db'
 
     def open(self):
-        self.folder.mkdir(exist_ok=True)
+        self.directory.mkdir(exist_ok=True)
         self.records = self.open_records()
-        self.store = ChunkStore(self.folder / 'chunks', OWNER)
+        self.store = ChunkStore(self.directory / 'chunks', OWNER)
 
     def open_records(self):
         return RecordStore(
-            open_backend(self.url), 'paris', fence_dir=str(self.folder)
+            open_backend(self.url), 'paris', fence_dir=str(self.directory)
         )
 
     def close(self):
@@ -49,8 +49,8 @@ class Paris:
 
     def lose(self):
         self.close()
-        shutil.rmtree(self.folder)
-        self.folder.mkdir()
+        shutil.rmtree(self.directory)
+        self.directory.mkdir()
 
     # -- clients ----------------------------------------------------------
     def create(self, image, data):
@@ -103,7 +103,7 @@ class Paris:
 
         return restore.RestoreTarget(
             NODE,
-            str(self.folder / 'chunks'),
+            str(self.directory / 'chunks'),
             OWNER,
             records,
             lambda: referenced_data.ReferencedData(
@@ -119,7 +119,7 @@ class Paris:
     def in_the_way(self, merge=False):
         backup = restore.select_backup(self.backup, True, True)
         present = None
-        if (self.folder / 'm.db').exists():
+        if (self.directory / 'm.db').exists():
             present = open_reader(self.url, 'paris')
         try:
             return restore.find_blockers(
