@@ -197,12 +197,12 @@ def test_p6_a_site_and_its_revoked_keys_have_separate_connection_limits(
 ):
     cloud, paris, stolen = start(Limits(connections_per_site=4))
     _, nantes = cloud
+    early = opened(attacks.idle(stolen, paris))
     nantes.renew_keys()
     nantes.start()
     paris.run('keys', 'revoke', 'nantes')
     nantes.stop()
     # The first rejected request identifies the key as revoked.
-    early = opened(attacks.idle(stolen, paris))
     early.sendall(attacks.request('/v1/hint', {}))
     assert b' 403 ' in early.recv(4096)
     early.sendall(attacks.request('/v1/hint', {}))
