@@ -3,9 +3,6 @@
 
 import datetime
 import os
-import signal
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -18,18 +15,6 @@ from sqlalchemy.orm import Session
 from glance_geo.db import api
 
 SITE = 'paris'
-KILLED = """\
-import os, signal, sys
-from glance_geo.cmd.main import main
-left, fsync = [{step}], os.fsync
-def count(descriptor):
-    if not left[0]:
-        os.kill(os.getpid(), signal.SIGKILL)
-    left[0] -= 1
-    fsync(descriptor)
-os.fsync = count
-main(sys.argv[1:])
-"""
 
 
 class Files:
@@ -55,17 +40,6 @@ def command(config, *arguments, ok=True):
     )
     assert (done.returncode == 0) == ok, done.stderr
     return done.stdout if ok else done.stderr
-
-
-def killed(config, step, *arguments):
-    """Run ``glance-geo``, and kill it after ``step`` calls of fsync."""
-    done = subprocess.run(
-        [
-            *(sys.executable, '-W', 'ignore', '-c', KILLED.format(step=step)),
-            *('--config-file', str(config), *arguments),
-        ]
-    )
-    assert done.returncode == -signal.SIGKILL
 
 
 def configure(directory, url):
