@@ -5,9 +5,7 @@ import pytest
 
 from tests.cloud.images import RequestFailed
 
-both_times = pytest.mark.parametrize(
-    'real_time', [False, pytest.param(True, marks=pytest.mark.system)]
-)
+both_times = pytest.mark.parametrize('real_time', [False, True])
 
 
 @both_times

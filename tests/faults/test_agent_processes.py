@@ -7,7 +7,7 @@ from glance_geo.core.site_info import SiteInfo
 from tests.cloud.replicas import MB, holders, stored_chunks
 from tests.support import metadata_backends
 
-pytestmark = [pytest.mark.system, pytest.mark.real_time]
+pytestmark = pytest.mark.real_time
 
 
 def test_p1_a_killed_agent_resumes_its_downloads(make_cloud, rng):

@@ -27,8 +27,6 @@ from tests.support.backend_images import image
 from tests.support.callers import ADMIN
 from tests.support.servers import until
 
-pytestmark = pytest.mark.system
-
 
 @pytest.fixture
 def server():

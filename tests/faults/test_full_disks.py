@@ -25,8 +25,6 @@ from tests.support.batched_audits import Counting
 from tests.support.disks import fill
 from tests.support.marked_pages import Marked
 
-pytestmark = pytest.mark.system
-
 disk = disks.disk  # a fixture
 
 

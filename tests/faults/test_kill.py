@@ -19,8 +19,6 @@ from tests.support import disks
 from tests.support.chunks import data_of, get, put
 from tests.support.labs import Client, Lab, collect, figures, wait
 
-pytestmark = pytest.mark.system
-
 SITES = ('paris', 'rennes')
 disk = disks.disk  # a fixture
 

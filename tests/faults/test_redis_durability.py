@@ -22,8 +22,6 @@ from tests.support.redis_states import FORMS, running
 from tests.support.servers import until
 from tests.support.tiers import variants
 
-pytestmark = pytest.mark.system
-
 UNSAFE_SETTINGS = (
     ('maxmemory-policy', 'allkeys-lru'),
     ('maxmemory-policy', 'volatile-ttl'),

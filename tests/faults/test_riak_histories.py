@@ -9,8 +9,6 @@ from tests.riak import histories
 from tests.support import metadata_backends
 from tests.support.tiers import variants
 
-pytestmark = pytest.mark.system
-
 STEPS = 60
 # The Riak model hides expired tombstones but still scans them. After thousands
 # of histories on one cluster, a key scan can exceed the clients' timeout.

@@ -270,19 +270,15 @@ _OF_LINKS = (one_way, flapping, delay_spikes)
 _KINDS = (_OF_PEERS, _OF_LINKS, (killed,), (store_full,))
 
 
-def _rounds(fast, long):
-    """Return the (update, rounds) parameters for the three suites."""
+def _rounds(regular, long):
+    """Return the (update, rounds) parameters of regular and long runs."""
     plain, *updates = _UPDATES
     return [
-        (plain, fast),
+        *((update, regular) for update in _UPDATES),
         pytest.param(plain, long, marks=pytest.mark.long),
         *(
-            pytest.param(update, rounds, marks=mark)
+            pytest.param(update, long // 4, marks=pytest.mark.long)
             for update in updates
-            for rounds, mark in (
-                (fast, pytest.mark.system),
-                (long // 4, pytest.mark.long),
-            )
         ),
     ]
 
@@ -318,7 +314,6 @@ def test_p2_p5_p6_reads_survive_concurrent_faults(
     _run_rounds(make_cloud, rng, rounds, update, choose_faults)
 
 
-@pytest.mark.system
 def test_the_checks_detect_unverified_chunks(make_cloud, monkeypatch):
     """A wrong chunk either stays in the store, or is downloaded again."""
     monkeypatch.setattr(sources, '_matches', lambda name, payload: True)
@@ -328,7 +323,6 @@ def test_the_checks_detect_unverified_chunks(make_cloud, monkeypatch):
                 Round(cloud).run(transfer_faults.wrong_bytes)
 
 
-@pytest.mark.system
 @pytest.mark.parametrize(
     'update, encoding',
     list(zip(_UPDATES, ('compressed', 'delta', 'qcow2-delta'), strict=True)),

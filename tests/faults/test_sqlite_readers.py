@@ -64,7 +64,6 @@ def test_p1_writes_after_a_read_only_access_are_kept(tmp_path, read, log):
         assert seen_by_another_process(database.path) == ['1', '2']
 
 
-@pytest.mark.system
 @pytest.mark.parametrize('fault', ['full', 'read-only'])
 @pytest.mark.parametrize('left', [['-wal'], ['-wal', '-shm']], ids=''.join)
 def test_p3_the_log_of_a_crash_is_read_where_nothing_can_be_written(

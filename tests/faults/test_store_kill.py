@@ -22,8 +22,6 @@ from glance_geo.store.download import ImageReader, NoSource
 from tests.faults import storeworkers
 from tests.support.tiers import variants
 
-pytestmark = pytest.mark.system
-
 _FORK = multiprocessing.get_context('forkserver')
 _FORK.set_forkserver_preload(['tests.faults.storeworkers'])
 

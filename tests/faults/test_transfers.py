@@ -21,8 +21,6 @@ from tests.faults.transfer_rounds import Round
 from tests.faults.transfer_sites import Sites
 from tests.support.polling import poll
 
-pytestmark = pytest.mark.system
-
 
 @pytest.fixture(scope='module')
 def kept(tmp_path_factory):

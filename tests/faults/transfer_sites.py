@@ -39,9 +39,9 @@ class Sites(Cloud):
     :ivar is_sound: whether the next round may reuse the sites
     """
 
-    def __init__(self, folder, disk=None):
+    def __init__(self, directory, disk=None):
         super().__init__(
-            folder,
+            directory,
             (ORIGIN, *READERS),
             f'transfer_rate = {RATE}\nread_stall_timeout = {STALL_SECONDS}\n',
         )
@@ -52,7 +52,7 @@ class Sites(Cloud):
         self.is_sound = True
         if disk is not None:
             disk(self['rennes'].directory / 'chunks', DISK_MIB)
-        self.helper = Helper(HELPER, folder, self.authority)
+        self.helper = Helper(HELPER, directory, self.authority)
         self.helper.serve()
         self.start({HELPER: self.helper.port})
         self.helper.connect(

@@ -36,8 +36,6 @@ from tests.support import metadata_backends
 from tests.support.glance_tests import CONF, OnGeo
 from tests.support.servers import until
 
-pytestmark = pytest.mark.system
-
 _LOOKS_INTO_FILES = (
     'looks for the image in the directory of a file store, or '
     'makes the file driver fail'

@@ -27,8 +27,6 @@ from tests.hostile import malicious_clients as attacks
 from tests.hostile.malicious_clients import is_connected, tls_context
 from tests.support.chunks import IMAGE
 
-pytestmark = pytest.mark.system
-
 # Short limits, so that stalled connections are closed quickly.
 SHORT = Limits(
     handshake_timeout=0.3,

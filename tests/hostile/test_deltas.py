@@ -16,7 +16,7 @@ from tests.support.agents import wait
 from tests.support.tiers import variants
 from tests.support.updates import UPDATED, Update, holders, with_deltas
 
-pytestmark = [pytest.mark.system, with_deltas, agents.with_hedging]
+pytestmark = [with_deltas, agents.with_hedging]
 
 authority = agents.authority  # fixtures
 sites = agents.sites

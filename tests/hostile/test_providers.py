@@ -21,8 +21,6 @@ from tests.support.agents import (
     wait,
 )
 
-pytestmark = pytest.mark.system
-
 authority = agents.authority  # fixtures
 sites = agents.sites
 

@@ -19,8 +19,6 @@ from tests.hostile.malicious_clients import tls_context
 from tests.support.chunks import IMAGE
 from tests.support.lease_requests import request_lease
 
-pytestmark = pytest.mark.system
-
 NAME = bytes(32)
 # Short limits, so that slow and endless responses time out quickly.
 SHORT = MinimumRatePolicy(grace=0.3, min_rate=5000, limit=1.5)

@@ -117,7 +117,6 @@ def test_p9_the_debug_level_logs_each_request(cloud, logged, caplog):
     assert logged('Site paris, /v1/records: ', f'; records or chunks: {count}')
 
 
-@pytest.mark.system
 def test_p9_drivers_load_without_the_libraries_that_they_may_need():
     """Every glance-api loads all installed drivers, and logs an ERROR at each
     start for a driver that fails to load.

@@ -33,8 +33,6 @@ from tests.support.agents import (
     wait,
 )
 
-pytestmark = pytest.mark.system
-
 authority = agents.authority  # a fixture
 sites = agents.sites  # a fixture
 RATE = 4_000_000

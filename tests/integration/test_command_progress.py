@@ -10,7 +10,7 @@ from glance_geo.assembly import local
 from glance_geo.core import progress_context
 from tests.support.terminals import Terminal
 
-pytestmark = [pytest.mark.system, pytest.mark.real_time]
+pytestmark = pytest.mark.real_time
 
 
 @pytest.mark.parametrize(

@@ -24,8 +24,6 @@ from glance_geo.replication.rpc.peer_client import direct_client
 from glance_geo.store.ipfs.rpc import NodeRPC
 from tests.support.stale_proxy import StaleProxy
 
-pytestmark = pytest.mark.system
-
 POOLED = 3
 PIECE, PIECES = 1 << 20, 20  # more than buffers hold
 

@@ -20,10 +20,6 @@ from glance_geo.replication.pki import ca, certificates
 from glance_geo.replication.rpc.limits import ConnectionLimiter
 
 
-def over_tls(test):
-    return pytest.mark.system(pytest.mark.real_time(test))
-
-
 @pytest.fixture
 def cloud(make_cloud):
     return make_cloud('paris', 'rennes')
@@ -71,7 +67,7 @@ def test_p7_renewed_files_are_loaded_once_they_are_complete(cloud, tmp_path):
     assert_replicates(cloud)
 
 
-@over_tls
+@pytest.mark.real_time
 def test_p3_invalid_files_leave_the_old_ones_in_use(cloud, tmp_path, caplog):
     paris, rennes = cloud
     before, renewed = (
@@ -125,7 +121,7 @@ def test_an_agent_rejects_the_certificate_of_another_site(cloud):
 
 
 # -- certificate authorities --------------------------------------------------
-@over_tls
+@pytest.mark.real_time
 def test_p7_ca_rotation_never_disconnects_sites(cloud, tmp_path):
     """Follows the manual, one site after the other."""
     paris, _ = cloud
@@ -152,7 +148,7 @@ def test_p7_ca_rotation_never_disconnects_sites(cloud, tmp_path):
     assert len(paris.status().certificate.trusted_cas) == 1
 
 
-@over_tls
+@pytest.mark.real_time
 def test_p7_a_removed_ca_is_no_longer_trusted(cloud, tmp_path):
     """This also applies to existing connections."""
     paris, rennes = cloud
@@ -176,7 +172,7 @@ def test_p7_a_removed_ca_is_no_longer_trusted(cloud, tmp_path):
     )
 
 
-@over_tls
+@pytest.mark.real_time
 def test_p7_a_client_without_a_certificate_gets_nothing(make_cloud):
     (paris,) = make_cloud('paris')
     anonymous = ssl.create_default_context(cafile=paris.keys / 'ca.crt')
@@ -189,7 +185,7 @@ def test_p7_a_client_without_a_certificate_gets_nothing(make_cloud):
 
 
 # -- certificate expiry -------------------------------------------------------
-@over_tls
+@pytest.mark.real_time
 def test_p9_both_ends_report_whose_certificate_has_expired(cloud, caplog):
     paris, rennes = cloud
     rennes.renew_keys(days=0)
@@ -215,7 +211,7 @@ def test_p9_both_ends_report_whose_certificate_has_expired(cloud, caplog):
     assert client.certificate_expiry_timestamp < time.time()
 
 
-@over_tls
+@pytest.mark.real_time
 def test_p7_a_connection_outlives_no_certificate(cloud):
     paris, rennes = cloud
     client = paris.client(rennes)
@@ -246,7 +242,7 @@ def test_p9_expiry_warnings_are_logged_once_a_day(runtime, simulation, caplog):
 
 
 # -- connections --------------------------------------------------------------
-@over_tls
+@pytest.mark.real_time
 def test_p5_notifications_and_pulls_use_one_connection(cloud):
     paris, rennes = cloud
     rennes.stop()
@@ -264,7 +260,7 @@ def test_p5_notifications_and_pulls_use_one_connection(cloud):
     assert connections.call_count == 1
 
 
-@over_tls
+@pytest.mark.real_time
 def test_a_client_that_is_closed_during_a_response_is_unreachable(cloud):
     paris, rennes = cloud
     client = rennes.client(paris)

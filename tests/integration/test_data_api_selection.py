@@ -11,8 +11,6 @@ from glance.db.sqlalchemy import api as sql_api
 from glance_geo.db import api
 from tests.support import glance_programs, tiers
 
-pytestmark = pytest.mark.system
-
 run = glance_programs.run  # a fixture
 
 # Specific to SQL, or used only by glance-manage.

@@ -12,7 +12,7 @@ from tests.support import agents
 from tests.support.agents import IMAGE
 from tests.support.updates import Update, with_deltas
 
-pytestmark = [pytest.mark.system, with_deltas]
+pytestmark = with_deltas
 
 authority = agents.authority  # fixtures
 sites = agents.sites

@@ -12,8 +12,6 @@ from glance_geo.db import api
 from tests.support import configured_site
 from tests.support.configured_site import ConfiguredSite
 
-pytestmark = pytest.mark.system
-
 site = configured_site.site  # a fixture
 
 

@@ -16,11 +16,11 @@ _BEGIN = """
 import eventlet
 eventlet.monkey_patch()
 import sys, threading, time
-folder = sys.argv[1]
+directory = sys.argv[1]
 """
 WRITERS_TAKE_TURNS = """
 from glance_geo.disk.write_queue import WriteQueue
-queue, order = WriteQueue(f'{folder}/queue', 3600), []
+queue, order = WriteQueue(f'{directory}/queue', 3600), []
 
 def write(name):
     with queue.turn():
@@ -55,7 +55,7 @@ for filters in ({}, {'deleted': False}):
 THE_AGENT_CAN_BE_ASKED = """
 from glance_geo.replication.rpc.local_client import LocalAgent
 import httpcore
-assert not LocalAgent(f'{folder}/none.sock').runs()
+assert not LocalAgent(f'{directory}/none.sock').runs()
 """
 WHAT_A_CALL_RAISES_IS_RAISED = """
 import errno, os

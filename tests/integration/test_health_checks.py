@@ -143,7 +143,6 @@ def test_conflicts_are_counted_until_they_are_resolved(cloud):
     cloud.wait_for(lambda: paris.status().conflicts == 1)
 
 
-@pytest.mark.system
 @pytest.mark.real_time
 def test_a_real_agent_notifies_and_counts_for_other_processes(
     make_cloud, systemd, monkeypatch

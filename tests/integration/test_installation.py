@@ -7,8 +7,6 @@ from glance_geo.assembly import glance
 from glance_geo.db import api
 from tests.support import glance_programs, servers
 
-pytestmark = pytest.mark.system
-
 run = glance_programs.run  # a fixture
 
 COMMAND = 'from glance_geo.cmd import entry; raise SystemExit(entry.command())'

@@ -146,7 +146,6 @@ def test_p7_a_token_expires_by_the_clock_of_either_site(cloud):
     assert join(lyon, token).status == 0
 
 
-@pytest.mark.system
 @pytest.mark.real_time
 def test_p7_tls_rejects_a_foreign_token_and_one_from_the_future(
     cloud, tmp_path, monkeypatch

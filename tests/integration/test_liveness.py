@@ -65,7 +65,6 @@ def test_a_probe_for_another_site_reports_only_known_peers(cloud):
     assert response.reached == {'nantes': True}
 
 
-@pytest.mark.system
 @pytest.mark.real_time
 def test_p3_five_hundred_peers_that_hang_take_few_threads(make_cloud):
     before = threading.active_count()

@@ -18,9 +18,6 @@ from tests.support.agents import IMAGE
 from tests.support.membership import bootstrap
 from tests.support.migrations import command
 
-pytestmark = pytest.mark.system
-
-
 USER, GROUP = 12345, 23456
 as_root = pytest.mark.skipif(
     os.geteuid() != 0,

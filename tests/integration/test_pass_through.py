@@ -20,8 +20,6 @@ from glance_geo.store.upload import upload
 from tests.support import agents
 from tests.support.agents import IMAGE, data_of, read, wait
 
-pytestmark = pytest.mark.system
-
 authority = agents.authority  # fixtures
 sites = agents.sites
 OTHER = '22222222-2222-3333-4444-555555555555'

@@ -8,8 +8,6 @@ from tests.support import agents
 from tests.support.agents import wait
 from tests.support.small_stores import BIG, MB, SMALL, create, fetch
 
-pytestmark = pytest.mark.system
-
 authority = agents.authority  # fixtures
 sites = agents.sites
 

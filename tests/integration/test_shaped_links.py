@@ -13,7 +13,6 @@ from geolab.links_wan import WanLinks
 from tests.support.labs import wait
 
 pytestmark = [
-    pytest.mark.system,
     pytest.mark.root,
     pytest.mark.skipif(
         os.geteuid() != 0, reason='network namespaces need root'

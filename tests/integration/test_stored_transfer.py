@@ -16,10 +16,9 @@ from tests.support import agents, packs
 from tests.support.agents import IMAGE, read, wait
 
 pytestmark = [
-    pytest.mark.system,
     pytest.mark.agent_settings(
         transfer_encoding=EncodingMode.STORED, read_stall_timeout=0.0
-    ),
+    )
 ]
 
 authority = agents.authority  # fixtures

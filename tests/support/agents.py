@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sites whose agents run in this process and connect over TLS."""
+"""Sites whose agents run in this process and connect over TLS.
 
-import dataclasses
-import math
-import types
+They lack some tasks of the production agent. New tests use ``tests/cloud``.
+"""
 
 import pytest
 from geolab import uploads
@@ -24,7 +23,6 @@ from glance_geo.replication.pki.tls import Credentials, create_context
 from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
 from glance_geo.replication.replicas.glance_backend import NO_STORES
 from glance_geo.replication.rpc.limits import MinimumRatePolicy
-from glance_geo.replication.rpc.messages import PeerPool
 from glance_geo.replication.rpc.transport import HTTPSTransport
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.runtime.runtime import Runtime
@@ -48,28 +46,6 @@ def wait(condition, seconds=60):
     assert poll(condition, seconds, 0.01), 'not in time'
 
 
-def post(peer, path, body):
-    """Send raw bytes over a client's connection; return httpx's response."""
-    http = peer._transport._pools[PeerPool.METADATA]
-    return http.post(f'https://{peer.address}{path}', content=body)
-
-
-def on_response(peer, hook):
-    """Call a function with each ``httpx`` response that a client receives."""
-    for http in peer._transport._pools.values():
-        http.event_hooks['response'].append(hook)
-
-
-class Commands:
-    """The interface through which commands call a site's agent."""
-
-    def __init__(self, site):
-        self._site = site
-
-    def call(self, path, document):
-        return self._site.agent.local_server._dispatch(path, document)
-
-
 class Site:
     """A single-node site, or one of several nodes that share a backend."""
 
@@ -81,7 +57,7 @@ class Site:
     def __init__(
         self,
         name,
-        folder,
+        directory,
         authority,
         node=None,
         engine=None,
@@ -91,13 +67,13 @@ class Site:
         self.settings = settings
         self.name = name
         self.node = node
-        self.folder = folder / (f'{name}-{node}' if node else name)
-        self.keys = self.folder / 'keys'
+        self.directory = directory / (f'{name}-{node}' if node else name)
+        self.keys = self.directory / 'keys'
         ca.create_node(
             authority, self.keys, name, node or name, ['127.0.0.1'], role=role
         )
         self.shares = engine is not None
-        self.store = ChunkStore(self.folder / 'chunks')
+        self.store = ChunkStore(self.directory / 'chunks')
         self.files = [
             str(self.keys / f) for f in ('ca.crt', 'site.crt', 'site.key')
         ]
@@ -152,18 +128,6 @@ class Site:
                 else None
             ),
         )
-
-    def reconfigure(self, **facts):
-        """Change facts that the site publishes; see ``LocalNode``."""
-        publisher = self.agent.contacts.publisher
-        publisher.local = dataclasses.replace(publisher.local, **facts)
-
-    def expire_trust_cache(self, monotonic=lambda: math.inf):
-        """Give the cache of trusted sites another clock, which by default
-        disables it.
-        """
-        clock = types.SimpleNamespace(monotonic=monotonic)
-        self.agent.contacts.admission._clock = clock
 
     def address(self):
         return Address('127.0.0.1', self.port) if self.finds else None
@@ -287,19 +251,6 @@ def sites(request, tmp_path, authority):
         site.stop()
 
 
-@pytest.fixture
-def idle_sites(tmp_path, authority):
-    """Two sites that are configured as peers but have never synchronized."""
-    pair = [Site(name, tmp_path, authority) for name in ('paris', 'rennes')]
-    for site in pair:
-        site.serve()
-    for site in pair:
-        site.connect([peer for peer in pair if peer is not site])
-    yield pair
-    for site in pair:
-        site.stop()
-
-
 def read(site, manifest, **arguments):
     return b''.join(
         ImageReader(site.store, IMAGE, manifest, site.agent.storage).read(
@@ -324,12 +275,6 @@ def has_complete_replica(site, manifest):
 def fetches_of(site):
     """Return the unfinished background fetches of a site's chunk store."""
     return site.agent.chunks.controller.fetches
-
-
-def fetch_state(site, image=IMAGE):
-    """Return the state of an image's background fetch, or None."""
-    status = fetches_of(site).status(image)
-    return status and status.state
 
 
 def data_of(size):

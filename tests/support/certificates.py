@@ -14,9 +14,9 @@ _DAY = datetime.timedelta(days=1)
 class Authority:
     """Signs certificates, as ``cockroach cert`` does."""
 
-    def __init__(self, folder):
-        self._folder = folder
-        folder.mkdir()
+    def __init__(self, directory):
+        self._directory = directory
+        directory.mkdir()
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name(
             [x509.NameAttribute(x509.NameOID.COMMON_NAME, 'authority')]
@@ -44,11 +44,11 @@ class Authority:
         return builder.sign(self._key, hashes.SHA256())
 
     def _write(self, name, certificate, key=None):
-        (self._folder / f'{name}.crt').write_bytes(
+        (self._directory / f'{name}.crt').write_bytes(
             certificate.public_bytes(serialization.Encoding.PEM)
         )
         if key is not None:
-            path = self._folder / f'{name}.key'
+            path = self._directory / f'{name}.key'
             path.write_bytes(
                 key.private_bytes(
                     serialization.Encoding.PEM,
@@ -75,8 +75,8 @@ class Authority:
             ),
             key,
         )
-        return self._folder / name
+        return self._directory / name
 
     @property
     def certificate(self):
-        return self._folder / 'ca.crt'
+        return self._directory / 'ca.crt'

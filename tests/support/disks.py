@@ -17,9 +17,9 @@ class SmallDisks:
     def __init__(self):
         self._mounted = []
 
-    def mount(self, folder, size):
+    def mount(self, directory, size):
         """Mount an empty disk of ``size`` MiB, creating the mount point."""
-        folder.mkdir(parents=True, exist_ok=True)
+        directory.mkdir(parents=True, exist_ok=True)
         subprocess.run(
             [
                 'mount',
@@ -28,16 +28,16 @@ class SmallDisks:
                 '-o',
                 f'size={size}m',
                 'tmpfs',
-                str(folder),
+                str(directory),
             ],
             check=True,
         )
-        self._mounted.append(folder)
-        return folder
+        self._mounted.append(directory)
+        return directory
 
     def close(self):
-        for folder in self._mounted:
-            subprocess.run(['umount', '-l', str(folder)], check=True)
+        for directory in self._mounted:
+            subprocess.run(['umount', '-l', str(directory)], check=True)
 
 
 @pytest.fixture
@@ -50,9 +50,9 @@ def disk(tmp_path):
     disks.close()
 
 
-def fill(folder, left):
+def fill(directory, left):
     """Fill a disk until ``left`` bytes are free; return the filler file."""
-    path = folder / 'something else'
+    path = directory / 'something else'
     with open(path, 'wb') as file:
-        os.posix_fallocate(file.fileno(), 0, free_space.free(folder) - left)
+        os.posix_fallocate(file.fileno(), 0, free_space.free(directory) - left)
     return path

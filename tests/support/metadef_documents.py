@@ -14,7 +14,7 @@ def documents():
     import sys
 
     for root in (Path(sys.prefix), Path(glance.__file__).parents[1]):
-        folder = root / 'etc' / 'glance' / 'metadefs'
-        if folder.is_dir():
-            return metadef_files.read(folder)
+        directory = root / 'etc' / 'glance' / 'metadefs'
+        if directory.is_dir():
+            return metadef_files.read(directory)
     pytest.skip('Glance was installed without its metadata definitions')

@@ -39,7 +39,7 @@ def flip(path, at, bit=0x10):
         file.write(bytes([value ^ bit]))
 
 
-def flip_data(folder, data, *places):
+def flip_data(directory, data, *places):
     """Corrupt one image's data without affecting others in the same pack.
 
     :param data: the image data; incompressible, so that packs store it
@@ -49,7 +49,8 @@ def flip_data(folder, data, *places):
     for at in places:
         part = data[at : at + 32]
         matches = [
-            (path, path.read_bytes().find(part)) for path in folder.iterdir()
+            (path, path.read_bytes().find(part))
+            for path in directory.iterdir()
         ]
         path, place = max(matches, key=lambda match: match[1])
         assert place >= 0, f'byte {at} is in no pack'

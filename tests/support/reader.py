@@ -27,32 +27,34 @@ echo "* $(cat /etc/ssh/ssh_host_ed25519_key.pub)" > ~/.ssh/known_hosts
 
 
 class Reader:
-    """Runs the guide on machines, and writes ``transcript.txt`` in ``folder``.
+    """Runs the guide on machines, and writes ``directory/transcript.txt``.
 
     :ivar sites: the running machines, by name
     :ivar layers: the overlay layers of a machine after the guide's first step
     """
 
-    def __init__(self, network: machines.Network, folder: Path):
-        self._network, self._folder = network, folder
+    def __init__(self, network: machines.Network, directory: Path):
+        self._network, self._directory = network, directory
         self.sites: dict[str, machines.Machine] = {}
         self.layers = [machines.debian()]
 
-    def _machine(self, network, number, name, folder):
+    def _machine(self, network, number, name, directory):
         # The medium that is carried from site to site.
-        (self._folder / 'usb').mkdir(exist_ok=True)
-        runs = ['--boot', f'--bind={self._folder}/usb:/media/usb']
+        (self._directory / 'usb').mkdir(exist_ok=True)
+        runs = ['--boot', f'--bind={self._directory}/usb:/media/usb']
         return machines.Machine(
-            network, number, name, self.layers, folder, runs
+            network, number, name, self.layers, directory, runs
         )
 
     def install_debians(self, step: documents.Block) -> None:
         """Run the step that installs Debian packages, and cache the layer."""
 
-        def make(folder):
+        def make(directory):
             # A stopped machine keeps its address until its network is closed.
             with machines.Network() as network:
-                self.type(step, self._machine(network, 1, 'template', folder))
+                self.type(
+                    step, self._machine(network, 1, 'template', directory)
+                )
 
         recipe = self.layers[0].name + step.text
         self.layers.insert(0, machines.cached(recipe, make))
@@ -63,7 +65,7 @@ class Reader:
         Stop the machine before starting sites from it.
         """
         machine = self._machine(
-            self._network, 101, 'template', self._folder / 'template'
+            self._network, 101, 'template', self._directory / 'template'
         )
         machines.copy_source(machine.path('/root/glance_geo'))
         machine.must(_GIVEN)
@@ -73,7 +75,7 @@ class Reader:
     def switch_on(self, site: str) -> None:
         """Start the machine of one more site, at the next address."""
         self.sites[site] = self._machine(
-            self._network, len(self.sites) + 1, site, self._folder / site
+            self._network, len(self.sites) + 1, site, self._directory / site
         )
 
     def follow(self, steps, everywhere=FIRST) -> None:
@@ -106,7 +108,7 @@ class Reader:
                 f'{done.returncode} after {took:.0f} s\n{step.text}'
                 f'---\n{done.stdout}{done.stderr}\n'
             )
-            with (self._folder / 'transcript.txt').open('a') as transcript:
+            with (self._directory / 'transcript.txt').open('a') as transcript:
                 transcript.write(entry)
             if done.returncode == 0 and step.fits(done.stdout):
                 return

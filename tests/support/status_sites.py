@@ -24,8 +24,8 @@ class WatchedSite(agents.Site):
     """Paris, with a real agent and page. The other sites do not run: tests
     write the records that they would send."""
 
-    def __init__(self, folder, authority, others=('nantes', 'rennes')):
-        super().__init__('paris', folder, authority)
+    def __init__(self, directory, authority, others=('nantes', 'rennes')):
+        super().__init__('paris', directory, authority)
         self.others = others
         self.port = servers.free_port()
         self.url = f'http://127.0.0.1:{self.port}/'
@@ -130,10 +130,10 @@ def site(tmp_path, authority):
     watched_site.stop()
 
 
-def among_500(folder, authority, rng):
+def among_500(directory, authority, rng):
     """Return one of 500 sites in six zones; edge-007 is down."""
     site = WatchedSite(
-        folder, authority, [f'edge-{number:03}' for number in range(499)]
+        directory, authority, [f'edge-{number:03}' for number in range(499)]
     )
     for number, name in enumerate(site.others):
         zone = number % len(_ZONES)

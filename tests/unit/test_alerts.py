@@ -61,7 +61,6 @@ def test_every_alert_has_a_runbook_and_a_test():
         assert rule['annotations']['runbook'] == f'runbooks.html#{anchor}'
 
 
-@pytest.mark.system
 @pytest.mark.skipif(
     not shutil.which('promtool'),
     reason='needs promtool: apt-get install prometheus',

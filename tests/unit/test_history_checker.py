@@ -10,8 +10,6 @@ from studylib.history.events import REFUSED, UNKNOWN, Event
 
 from tests.support import history_faults
 
-pytestmark = pytest.mark.system
-
 DATA = Path(__file__).parents[1] / 'data' / 'histories'
 SOUND = [events.read(path) for path in sorted(DATA.glob('sound-*'))]
 
