@@ -4,6 +4,7 @@
 import collections
 import contextlib
 import time
+import weakref
 from unittest import mock
 
 import webob
@@ -11,6 +12,7 @@ import webob
 from glance_geo.assembly import glance
 from glance_geo.core.interfaces.backend import Trait
 from glance_geo.db.backends import memory
+from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.cloud import programs
 
 
@@ -41,7 +43,19 @@ class Environment(contextlib.ExitStack):
         backends = collections.defaultdict(SharedMemoryBackend)
         self.patch(memory, 'open_backend', lambda url, **_: backends[url])
         self.patch(glance, 'PROCESS', programs.ByProgram())
+        self._close_stores_at_exit()
         return super().__enter__()
+
+    def _close_stores_at_exit(self):
+        """Programs leave their chunk stores open, since their process ends."""
+        stores, open_store = weakref.WeakSet(), ChunkStore.__init__
+
+        def track(store, *arguments, **options):
+            open_store(store, *arguments, **options)
+            stores.add(store)
+
+        self.patch(ChunkStore, '__init__', track)
+        self.callback(lambda: [store.close() for store in list(stores)])
 
     def patch(self, owner, name, value):
         self.enter_context(mock.patch.object(owner, name, value))
