@@ -154,8 +154,9 @@ def test_p4_one_false_claim_renews_the_incarnation_once(byzantine):
     own = incarnation(paris)
     inject_records(nantes, vector=lambda honest: {**honest, own: 1 << 62})
     byzantine.sleep(3 * PULL_SECONDS)
-    assert incarnation(paris).startswith('paris.2-')
     assert_healthy(byzantine)
+    # glance-api adopts the agent's new incarnation when it writes.
+    assert incarnation(paris).startswith('paris.2-')
 
 
 def by_vector(liar, victim, ahead):

@@ -240,6 +240,10 @@ _ZONES = Covered(
     'functional/test_data_safety.py',
     'test_p7_zones_apply_to_uploads_imports_and_local_replicas',
 )
+_PEER_ZONES = Covered(
+    'integration/test_zones.py',
+    'test_p7_image_data_reaches_only_sites_in_its_zones',
+)
 # The columns are in the order of ``INVARIANTS``.
 TABLE = {
     glance_api: (
@@ -277,17 +281,10 @@ TABLE = {
     ),
     replication: (
         *_RECORDS,
-        Covered(
-            'integration/test_zones.py',
-            'test_p7_image_data_reaches_only_sites_in_its_zones',
-        ),
+        _PEER_ZONES,
         Impossible("the site that took the user's request checked the rights"),
     ),
-    agent_write: (
-        *_RECORDS,
-        Covered('integration/test_zones.py', 'test_zones_override_the_policy'),
-        Impossible('no user is involved'),
-    ),
+    agent_write: (*_RECORDS, _PEER_ZONES, Impossible('no user is involved')),
 }
 CELLS = [
     (entrance, invariant, cell)

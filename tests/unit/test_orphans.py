@@ -15,7 +15,7 @@ from tests.support.placement_nodes import DAY, MINUTE, PlacementNode
 
 @pytest.fixture
 def sites():
-    return deletions.Sites()
+    return deletions.SyncedStores()
 
 
 def clear_orphans(sites):
