@@ -246,3 +246,9 @@ def test_slow_calls_leave_threads_to_other_sites(start, opened, monkeypatch):
     paris.images.create()
     cloud.sync()
     gate.set()
+
+
+def test_p7_unknown_routes_and_oversized_bodies_are_rejected(make_cloud):
+    paris, rennes = make_cloud('paris', 'rennes', real_time=True)
+    assert rennes.post(paris, '/v1/unknown', b'')[0] == 404
+    assert rennes.post(paris, '/v1/home', bytes(100_000))[0] == 413

@@ -10,6 +10,7 @@ from glance_geo.core import errors
 from glance_geo.core.records import (
     codec,
     collisions,
+    deletion_markers,
     image_fields,
     resolution,
     validation,
@@ -60,6 +61,13 @@ def test_p4_unreadable_states_follow_the_merge_laws(states):
     parts = [once.context, *(part.context for part in once.sealed)]
     for part in (*a.sealed, *b.sealed):
         assert any(includes(seen, part.context) for seen in parts)
+
+
+@given(histories())
+def test_p4_a_deletion_marker_wins_in_either_order(states):
+    marker = deletion_markers.make_marker(states[0])
+    for merged in (merge(marker, states[1]), merge(states[1], marker)):
+        assert merged.is_marker and not merged.fields
 
 
 KINDS = (

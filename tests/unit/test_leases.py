@@ -110,3 +110,14 @@ def test_p8_no_lease_is_granted_until_all_evictions_have_ended(
             pass
         assert 'is evicting' in manager.grant('lyon', request).results[0]
     assert manager.grant('lyon', request).results == [True]
+
+
+def test_p8_no_lease_is_granted_on_a_replica_that_fails_verification(runtime):
+    store = interleavings.Store()
+    store.verify = lambda keeps: False
+    records = RecordStore(MemoryBackend(), 'paris')
+    manager = LeaseManager(runtime, 'paris', records, store)
+    (result,) = manager.grant(
+        'lyon', LeaseRequest([(IMAGE, MANIFEST)])
+    ).results
+    assert 'has no complete replica' in result
