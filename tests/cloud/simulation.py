@@ -62,7 +62,7 @@ def _complete(future, work):
 
 
 def _ordered(sign):
-    """Let time pass between the two certificates of an invitation."""
+    """Let simulated time pass between the certificates of an invitation."""
 
     def sign_slowly(*arguments, **options):
         signed = sign(*arguments, **options)

@@ -195,7 +195,7 @@ def test_p8_a_drain_waits_for_replica_verification(cloud, monkeypatch):
     verify = LocalChunkView.verify
 
     def verify_on_a_slow_disk(*arguments):
-        time.sleep(60)
+        time.sleep(60)  # in simulated time
         return verify(*arguments)
 
     monkeypatch.setattr(LocalChunkView, 'verify', verify_on_a_slow_disk)

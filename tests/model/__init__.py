@@ -7,7 +7,7 @@ checks the guarantees. FoundationDB and TigerBeetle are tested in this way.
 
 - ``history``: generates, runs and shortens histories
 - ``actions``: the steps of a history
-- ``ledger``: what the cloud has acknowledged, and what faults have destroyed
+- ``ledger``: the expected state of each image
 - ``checks``: compares the cloud with the ledger
 
 ``python -m tests.model SEED...`` runs histories outside of pytest.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the cloud has acknowledged, and what faults have destroyed since."""
+"""The expected state of each image: acknowledged writes and lost data."""
 
 import dataclasses
 
