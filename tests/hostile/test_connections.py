@@ -12,6 +12,7 @@ from glance_geo.core import errors
 from glance_geo.replication.agent import Agent
 from glance_geo.replication.api import listeners
 from glance_geo.replication.cluster import trust
+from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.connection import (
     HANDSHAKE,
     SLOW_READER,
@@ -200,10 +201,11 @@ def test_p6_a_site_and_its_revoked_keys_have_separate_connection_limits(
     nantes.start()
     paris.run('keys', 'revoke', 'nantes')
     nantes.stop()
-    # The first rejected request identifies the key as revoked.
+    # The server learns of the revocation when it checks a request of the
+    # site. It then closes the connections that it counted for the site.
+    assert nantes.post(paris, '/v1/hint', framing.pack({}))[0] == 204
     early.sendall(attacks.request('/v1/hint', {}))
-    assert b' 403 ' in early.recv(4096)
-    early.sendall(attacks.request('/v1/hint', {}))
+    assert not early.recv(4096)
     cloud.wait_for(lambda: is_idle(paris))
     renewed = tls_context(nantes.keys)
     for total, tls, client in (
