@@ -310,13 +310,11 @@ def _replica_settings(conf: cfg.ConfigOpts) -> ReplicaSettings:
     if name is None:
         return ReplicaSettings(
             group.gc_interval,
-            group.geo_trash_days,
             glance_directories=glance_directories(conf),
             deletion_alert_threshold=group.deletion_alert_threshold,
         )
     return ReplicaSettings(
         group.gc_interval,
-        group.geo_trash_days,
         conf[name].geo_dedup_scope == 'site',
         conf[name].geo_compact_rate * 1024 * 1024,
         glance_directories(conf),

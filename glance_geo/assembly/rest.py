@@ -36,6 +36,5 @@ def site(conf: cfg.ConfigOpts) -> Site:
         records,
         LocalAgent(group.agent_socket, timeout=_REQUEST_SECONDS),
         None if is_sql else metadata.installed_data_api(conf),
-        group.geo_trash_days,
         functools.partial(stores.is_local, conf),
     )

@@ -146,6 +146,7 @@ def open_records(conf: cfg.ConfigOpts, keys: RecordKeys) -> RecordStore:
         SQLSource(url),
         keys,
         local_agent(conf).changed,
+        conf[options.GROUP].geo_trash_days,
     )
 
 

@@ -8,7 +8,6 @@ from glance_geo.assembly import metadata
 from glance_geo.cmd import cells, confirmation, output
 from glance_geo.cmd.output import Column, format_count
 from glance_geo.cmd.progress_bars import ProgressBars
-from glance_geo.conf import options
 from glance_geo.core import site_names, units
 from glance_geo.core.records import limits
 from glance_geo.operations import site_revert
@@ -92,7 +91,6 @@ class SiteRevert(output.Lister):
             metadata.records(conf),
             site,
             parsed_args.since,
-            conf[options.GROUP].geo_trash_days,
             parsed_args.keep_site,
         )
         report = operation.preview(ProgressBars())

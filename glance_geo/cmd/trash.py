@@ -46,13 +46,11 @@ class TrashList(output.Lister):
                 sum(image.stored.values()),
                 units.moment(int(image.expires_at * 1_000_000)),
             )
-            for image in trash.list_images(
-                metadata.records(conf), conf[options.GROUP].geo_trash_days
-            )
+            for image in trash.list_images(metadata.records(conf))
         ]
 
 
-def _resolve_trashed_id(records, name_or_id, days):
+def _resolve_trashed_id(records, name_or_id):
     """Return the ID of the image in the trash that an argument names.
 
     An argument that is no name in the trash is returned unchanged.
@@ -63,7 +61,7 @@ def _resolve_trashed_id(records, name_or_id, days):
         return name_or_id
     ids = sorted(
         image.id
-        for image in trash.list_images(records, days)
+        for image in trash.list_images(records)
         if image.name == name_or_id
     )
     if len(ids) > 1:
@@ -96,15 +94,9 @@ class TrashRestore(output.ShowOne):
     def take_action(self, parsed_args):
         conf = self.app.configuration()
         data_api = metadata.installed_data_api(conf)
-        days = conf[options.GROUP].geo_trash_days
-        previous_id = _resolve_trashed_id(
-            data_api.records, parsed_args.image, days
-        )
+        previous_id = _resolve_trashed_id(data_api.records, parsed_args.image)
         restored = trash.restore(
-            data_api,
-            previous_id,
-            days,
-            lambda image: stores.is_local(conf, image),
+            data_api, previous_id, lambda image: stores.is_local(conf, image)
         )
         return ('ID', 'Previous ID', 'Name'), (
             restored.id,
@@ -144,15 +136,14 @@ class TrashPurge(output.Lister):
     def take_action(self, parsed_args):
         conf = self.app.configuration()
         records = metadata.installed_data_api(conf).records
-        days = conf[options.GROUP].geo_trash_days
         if parsed_args.all:
             ids = [
                 image.id
-                for image in trash.list_images(records, days)
+                for image in trash.list_images(records)
                 if trash.may_manage(records, image.home)
             ]
         else:
-            ids = [_resolve_trashed_id(records, parsed_args.image, days)]
+            ids = [_resolve_trashed_id(records, parsed_args.image)]
         scope = (
             'all sites' if trash.purges_everywhere(records) else 'this site'
         )
@@ -166,7 +157,7 @@ class TrashPurge(output.Lister):
         failures = []
         for id in ids:
             try:
-                trash.purge(records, id, days)
+                trash.purge(records, id)
             except errors.GeoError as error:
                 if not parsed_args.all:
                     raise

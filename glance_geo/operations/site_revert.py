@@ -45,7 +45,6 @@ class SiteRevert:
         records: RecordStore,
         site: str,
         since_us: int,
-        trash_days: float,
         keeps_site: bool = False,
     ):
         if problem := _find_problem(records, site, since_us):
@@ -56,7 +55,7 @@ class SiteRevert:
         self._site = site
         self._since_us = since_us
         self._keeps_site = keeps_site
-        self._recovery = Recovery(records, records.site, trash_days)
+        self._recovery = Recovery(records, records.site)
 
     def preview(
         self, progress: ProgressReporter = ignore_progress

@@ -52,20 +52,16 @@ class TrashedImage:
     stored: Mapping[str, int]
 
 
-def _is_in_trash(records: RecordStore, record: Record, days: float) -> bool:
-    return trash.is_kept(record, records.now_us() - trash.period_us(days))
-
-
 def may_manage(records: RecordStore, home: str | None) -> bool:
     """Return True if this site may restore or purge the images of a home."""
     return records.role is Role.CORE or home == records.site
 
 
 def _require_trashed(
-    records: RecordStore, image: str, record: Record | None, days: float
+    records: RecordStore, image: str, record: Record | None
 ) -> Record:
     """Return an image's record if this site may restore or purge it."""
-    if record is None or not _is_in_trash(records, record, days):
+    if record is None or not trash.is_kept(record, records.trash_since_us):
         raise errors.ConfigurationInvalid(
             f'image {image} is not in the trash; "glance-geo trash list" '
             'shows the images that can be restored'
@@ -79,22 +75,19 @@ def _require_trashed(
     return record
 
 
-def list_images(records: RecordStore, days: float) -> Iterator[TrashedImage]:
-    """Yield the deleted images that can still be restored.
-
-    :param days: how long images stay in the trash
-    """
+def list_images(records: RecordStore) -> Iterator[TrashedImage]:
+    """Yield the deleted images that can still be restored."""
     sites = list(records.list('site'))
     for record in records.walk('image.deleted'):
         receipt = trash.receipt_of(record)
-        if receipt and _is_in_trash(records, record, days):
+        if receipt and trash.is_kept(record, records.trash_since_us):
             values = resolved_values(record)
             yield TrashedImage(
                 record.id,
                 values.get('name'),
                 values.get('owner'),
                 (values.get('data') or {}).get('size'),
-                (receipt.at_us + trash.period_us(days)) / 1e6,
+                (receipt.at_us + records.trash_period_us) / 1e6,
                 authority.home_of(record),
                 receipt.site,
                 stored_bytes(records, record, sites),
@@ -106,34 +99,29 @@ def purges_everywhere(records: RecordStore) -> bool:
     return records.role is Role.CORE or records.replicates
 
 
-def purge(records: RecordStore, image: str, days: float) -> None:
+def purge(records: RecordStore, image: str) -> None:
     """Remove an image from the trash, so that the agents free its data.
 
     An edge site frees only its own replica.
 
-    :param days: how long images stay in the trash
     :raises ConfigurationInvalid: the image is not in the trash, or this site
         is neither its home nor a core site
     """
 
     def change(present: Record | None) -> dict[str, Any]:
-        _require_trashed(records, image, present, days)
+        _require_trashed(records, image, present)
         return {authority.PURGED: True}
 
     if purges_everywhere(records):
         records.update('image', image, change, is_limited=False)
         return
-    record = _require_trashed(
-        records, image, records.get('image', image), days
-    )
+    record = _require_trashed(records, image, records.get('image', image))
     records.gc.purge_from_trash(record.key)
     # The agents of this site notice only writes.
     records.update('image', image, lambda present: {}, is_limited=False)
 
 
-def restore(
-    data_api: 'DataAPI', image: str, days: float, is_local: IsLocal
-) -> Record:
+def restore(data_api: 'DataAPI', image: str, is_local: IsLocal) -> Record:
     """Restore an image from the trash as a private image with a new ID.
 
     No data is copied. The new image takes over the locations of the deleted
@@ -142,7 +130,6 @@ def restore(
     new image.
 
     :param image: ID of the deleted image
-    :param days: how long images stay in the trash
     :param is_local: returns True if this node has all data of an image; needed
         because the node's agent may not have reported the replica yet
     :returns: the record of the new image
@@ -153,9 +140,7 @@ def restore(
     from glance.context import RequestContext
 
     records = data_api.records
-    record = _require_trashed(
-        records, image, records.get('image', image), days
-    )
+    record = _require_trashed(records, image, records.get('image', image))
     image_info = read_image_info(record, 0)
     if not image_info.manifests and not image_info.files:
         raise errors.ConfigurationInvalid(

@@ -71,12 +71,7 @@ class ReplicaService:
         uncached = sync.record_cache.uncached
         self.leases = LeaseManager(runtime, site, uncached, store)
         self.ipfs = ipfs = IPFSBackend(
-            runtime,
-            site,
-            node,
-            records,
-            ipfs_store,
-            settings.replicas.trash_days,
+            runtime, site, node, records, ipfs_store
         )
         self.chunks = ChunkBackend(
             runtime,
@@ -95,12 +90,7 @@ class ReplicaService:
             settings.default_fill,
         )
         self.glance = GlanceBackend(
-            runtime,
-            site,
-            records,
-            local_stores,
-            contacts.heartbeat.is_leader,
-            settings.replicas.trash_days,
+            runtime, site, records, local_stores, contacts.heartbeat.is_leader
         )
         self.health = ReplicaHealthMonitor(
             runtime.clock, records, contacts.peers
@@ -117,7 +107,6 @@ class ReplicaService:
             runtime.clock,
             site,
             records,
-            settings.replicas.trash_days,
             settings.replicas.deletion_alert_threshold,
         )
         self.watcher = ImageWatcher(

@@ -161,7 +161,6 @@ class MetadataSyncService:
             peers,
             contacts.publisher,
             self.location_keys,
-            settings.replicas.trash_days,
             self.tombstones,
             is_leader,
         )

@@ -37,7 +37,6 @@ class Site:
     records: RecordStore
     agent: AgentCalls
     data_api: DataAPI | None
-    trash_days: float
     is_local: IsLocal
 
 

@@ -247,9 +247,7 @@ def list_trash(call: Call) -> Document:
             'stored_bytes': sum(image.stored.values()),
             'expires_at': units.moment(int(image.expires_at * 1_000_000)),
         }
-        for image in trash.list_images(
-            _data_api(call).records, call.site.trash_days
-        )
+        for image in trash.list_images(_data_api(call).records)
     )
     return call.page('trash', items, 'id')
 
@@ -274,7 +272,7 @@ def restore_image(call: Call) -> Document:
     site = call.site
     with as_conflict(call.sees_details):
         restored = trash.restore(
-            _data_api(call), call.path_argument, site.trash_days, site.is_local
+            _data_api(call), call.path_argument, site.is_local
         )
     return {
         'id': restored.id,

@@ -66,6 +66,7 @@ def create(calls, id, size=18_000):
 def collect(calls, days_later, trash_days=7, unreachable=()):
     """Run the leader's tasks of a site once, at a later time."""
     records = calls.records
+    records.trash_period_us = trash.period_us(trash_days)
     peers = mock.Mock(site=records.site)
     peers.members.return_value = list(SITES)
     peers.unreachable.return_value = [
@@ -78,7 +79,6 @@ def collect(calls, days_later, trash_days=7, unreachable=()):
         peers,
         mock.Mock(),
         mock.Mock(),
-        trash_days,
         stats,
         lambda: True,
     )

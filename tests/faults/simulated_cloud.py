@@ -97,7 +97,7 @@ class Site:
                 self.name,
                 node_name(self.name),
                 ZONES[self.name],
-                replicas=ReplicaSettings(gc_interval=60, trash_days=0),
+                replicas=ReplicaSettings(gc_interval=60),
                 **settings,
             ),
             self.records,

@@ -445,9 +445,9 @@ def test_p4_tombstone_gc_waits_for_a_rolled_back_site():
     )
     gc.exchange_round(stores['paris'], Wire(stores['paris'], stores['rennes']))
     stats = gc.TombstoneStats()
-    gc.collect_tombstones(stores['paris'], SITES, 0, stats)
+    gc.collect_tombstones(stores['paris'], SITES, stats)
     assert stats.blocked_by == {'nantes': 1}
     sync_all(stores)
     gossip(stores)
-    gc.collect_tombstones(stores['paris'], SITES, 0, stats)
+    gc.collect_tombstones(stores['paris'], SITES, stats)
     assert (stats.waiting, stats.collected) == (0, 1)

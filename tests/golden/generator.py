@@ -134,7 +134,7 @@ def _write_local_state(release, site):
     site.records.quarantine.add(
         'refused', 'image/bad', 'invalid', b'value', 'rennes'
     )
-    Recovery(site.records, 'paris', 7).keep_reverting('stolen', samples.NOW_US)
+    Recovery(site.records, 'paris').keep_reverting('stolen', samples.NOW_US)
     site.agent.peer_table._save_downtimes({'nantes': 3600 * 10_000})
     exclusions = _ExclusionList(SystemClock(), site.records.local_state)
     exclusions.add_stalled_site('nantes', [])

@@ -51,7 +51,7 @@ SITES = ('paris', 'rennes', 'nantes', 'lyon', 'lille')
 _START_MS = 1_790_000_000_000
 _TICK_MS = 10
 # Negative, to include the tombstones of sites whose clock is ahead.
-_ANY_AGE_DAYS = -8
+_ANY_AGE_US = -8 * 86_400_000_000
 _ANY_TIME_US = 1 << 62
 
 
@@ -279,7 +279,6 @@ class World:
             site.records,
             dataclasses.replace(NO_STORES, delete=lambda url, store: None),
             lambda: True,
-            _ANY_AGE_DAYS,
         )
         # A site that must catch up first deletes the data later.
         with contextlib.suppress(errors.BackendUnavailable):
@@ -294,9 +293,8 @@ class World:
         self.gossip(at)
         site = self.at(at)
         stats = gc.TombstoneStats()
-        gc.collect_tombstones(
-            site.records, site.members(), _ANY_AGE_DAYS, stats
-        )
+        with mock.patch.object(site.records, 'trash_period_us', _ANY_AGE_US):
+            gc.collect_tombstones(site.records, site.members(), stats)
         self.forgot = self.forgot or stats.collected > 0
         gc.prune_siblings(site.records, at, site.members(), random.Random())
         gc.collect_field_tombstones(site.records, at, site.members())

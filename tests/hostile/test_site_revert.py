@@ -16,7 +16,6 @@ from tests.support.signed_sites import (
     DELETION,
     HONEST,
     STOLEN,
-    TRASH_DAYS,
     Thief,
     cloud,
     data,
@@ -154,7 +153,7 @@ def test_p10_late_changes_are_reverted_until_readmission(cloud):
     image = cloud.create('paris')
     cloud.sync()
     before, paris = cloud.values('paris', image), cloud['paris']
-    leader = recovery.Recovery(paris, 'paris', TRASH_DAYS)
+    leader = recovery.Recovery(paris, 'paris')
     since, planted = paris.now_us(), cloud.create(STOLEN)
     cloud.sync()
     cloud.write(STOLEN, image, {'deletion': DELETION})
@@ -228,7 +227,7 @@ def test_a_revert_names_the_images_that_left_the_trash(cloud, monkeypatch):
     (result,) = cloud.revert(since).preview().records
     assert 'from a backup' in result.error
     monkeypatch.setattr(paris, 'now_us', lambda: since + 31 * DAY_US)
-    recovery.Recovery(paris, 'paris', TRASH_DAYS).resume()
+    recovery.Recovery(paris, 'paris').resume()
     report = cloud.revert(since).preview()
     assert report.expired_before and not report.records
 

@@ -121,7 +121,7 @@ def test_p10_a_false_name_or_receipt_releases_nothing(cloud, home, writer):
     for forged in thief.forgeries(state):
         thief.send(dataclasses.replace(forged, receipt=receipt))
     assert keepers(cloud) >= ({*HONEST} if home == STOLEN else {home})
-    listed = trash.list_images(cloud['paris'], TRASH_DAYS)
+    listed = trash.list_images(cloud['paris'])
     assert [i.deleted_by for i in listed] == [STOLEN] * (writer == STOLEN)
     assert cloud.signed('paris', ID).receipt is None
 
@@ -147,7 +147,7 @@ def test_p10_completing_a_deletion_does_not_adopt_it(cloud, home):
     )
     cloud.sync(*HONEST)
     assert keepers(cloud) >= ({*HONEST} if home == STOLEN else {home})
-    (image,) = trash.list_images(cloud['nantes'], TRASH_DAYS)
+    (image,) = trash.list_images(cloud['nantes'])
     assert image.deleted_by == STOLEN
 
 
@@ -165,7 +165,7 @@ def test_p10_a_scrub_destroys_nothing_and_does_not_outlast_a_revert(cloud):
     cloud.revert(since).run()
     cloud.sync(*HONEST)
     assert 'paris' in keepers(cloud)
-    Recovery(paris, 'paris', TRASH_DAYS).resume()
+    Recovery(paris, 'paris').resume()
     cloud.converge(*HONEST)
     after = cloud.values('nantes', ID)
     del after['updated_at']
@@ -202,9 +202,9 @@ def test_p10_only_a_core_site_purges_at_other_sites(cloud):
     create(cloud, 'rennes', **{'prop:geo_policy': prop('spread')})
     delete(cloud, STOLEN)
     with pytest.raises(errors.ConfigurationInvalid, match='or a core site'):
-        trash.purge(cloud[STOLEN], ID, TRASH_DAYS)
+        trash.purge(cloud[STOLEN], ID)
     for site, rest in (('rennes', {*cloud} - {'rennes'}), ('lille', set())):
-        trash.purge(cloud[site], ID, TRASH_DAYS)
+        trash.purge(cloud[site], ID)
         cloud.converge()
         assert keepers(cloud) == rest
 
@@ -216,10 +216,8 @@ def test_the_home_restores_properties_and_tags(cloud):
     stolen.image_destroy(ADMIN, ID)
     cloud.sync()
     with pytest.raises(errors.ConfigurationInvalid, match='or a core site'):
-        trash.restore(stolen, ID, TRASH_DAYS, lambda _: True)
-    restored = trash.restore(
-        glance(cloud['rennes']), ID, TRASH_DAYS, lambda _: True
-    )
+        trash.restore(stolen, ID, lambda _: True)
+    restored = trash.restore(glance(cloud['rennes']), ID, lambda _: True)
     cloud.converge()
     values = cloud.values('paris', restored.id)
     assert values['prop:kernel_id'] == prop('original')

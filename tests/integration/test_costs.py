@@ -70,16 +70,14 @@ class Node:
     def __init__(self, directory, name='paris', limit=0, trash_days=0):
         directory.mkdir(exist_ok=True)
         self.records = RecordStore(
-            backend.open_backend(f'sqlite:///{directory}/{name}.db'), name
+            backend.open_backend(f'sqlite:///{directory}/{name}.db'),
+            name,
+            trash_days=trash_days,
         )
         self.store = ChunkStore(directory / f'{name}-chunks', limit=limit)
         self.agent = Agent(
             Runtime.system(),
-            AgentSettings(
-                name,
-                f'{name}/{name}',
-                replicas=ReplicaSettings(trash_days=trash_days),
-            ),
+            AgentSettings(name, f'{name}/{name}'),
             self.records,
             self.store,
             {},
@@ -238,7 +236,6 @@ def frequent_operations(node, manifest):
         lambda: gc.collect_tombstones(
             node.records,
             agent.peer_table.members(),
-            0,
             agent.sync_service.tombstones,
         ),
     )
@@ -298,8 +295,9 @@ def periodic_tasks(node):
         chunk_backend.inventory.report_touched(),
         chunk_backend.maintenance.check_disk_pressure(),
     )
+    node.records.trash_period_us = 7 * 86_400_000_000
     yield lambda: gc.collect_tombstones(
-        node.records, ['paris'], 7, node.agent.sync_service.tombstones
+        node.records, ['paris'], node.agent.sync_service.tombstones
     )
 
 

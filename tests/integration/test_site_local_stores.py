@@ -68,9 +68,11 @@ def start_backend(data_api, delete_location, trash_days=0.0):
     simulation, records = Clock(1), data_api.records
     runtime = simulation.runtime()
     runtime.clock.skew = time.time() - runtime.clock.time()
+    records.now_us = runtime.clock.time_us
+    records.trash_period_us = int(trash_days * 86_400e6)
     stores = dataclasses.replace(NO_STORES, delete=delete_location)
     backend = GlanceBackend(
-        runtime, records.site, records, stores, lambda: True, trash_days
+        runtime, records.site, records, stores, lambda: True
     )
     watch(runtime, records, backend).start()
     simulation.run(1)
@@ -183,7 +185,7 @@ def test_a_failed_deletion_is_retried(sites):
         one.records.replication.advance(other.records.replication.vector())
     for data_api in sites:
         stats = gc.TombstoneStats()
-        gc.collect_tombstones(data_api.records, ['paris'], 0, stats)
+        gc.collect_tombstones(data_api.records, ['paris'], stats)
         assert stats.blocked_by == {'paris': 1}
         # A site that is no longer a member does not block the tombstone.
         assert not pending_deletions(
@@ -194,7 +196,7 @@ def test_a_failed_deletion_is_retried(sites):
     assert not backend.failed_deletions()
     paris.records.rounds.join_round(None, begin=True)
     stats = gc.TombstoneStats()
-    gc.collect_tombstones(paris.records, ['paris'], 0, stats)
+    gc.collect_tombstones(paris.records, ['paris'], stats)
     assert stats.collected == 1
 
 

@@ -14,7 +14,6 @@ from tests.support.signed_sites import (
     DELETION,
     HONEST,
     STOLEN,
-    TRASH_DAYS,
     Thief,
     cloud,
     data,
@@ -133,6 +132,6 @@ def test_p10_generated_attacks_fail_or_are_reverted(cloud, rng, run):
     cloud.revert(since).run()
     for _ in range(3):
         cloud.sync(*HONEST)
-        Recovery(cloud['paris'], 'paris', TRASH_DAYS).resume()
+        Recovery(cloud['paris'], 'paris').resume()
     cloud.converge(*HONEST)
     assert {image: cloud.values('nantes', image) for image in images} == before

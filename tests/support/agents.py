@@ -51,7 +51,6 @@ class Site:
 
     node, shares = None, False
     agent = None
-    trash_days = 0
     local_stores = NO_STORES
 
     def __init__(
@@ -107,9 +106,7 @@ class Site:
                 self.name,
                 node,
                 intervals=_INTERVALS,
-                replicas=ReplicaSettings(
-                    gc_interval=3600, trash_days=self.trash_days
-                ),
+                replicas=ReplicaSettings(gc_interval=3600),
                 **self.settings,
             ),
             self.records,

@@ -51,7 +51,7 @@ class SyncedStores:
             gc.exchange_round(to, Peer(source))
         stats = gc.TombstoneStats()
         for store in self.stores.values():
-            gc.collect_tombstones(store, SITES, 0, stats)
+            gc.collect_tombstones(store, SITES, stats)
             assert not stats.waiting
         return stats.collected
 

@@ -142,7 +142,7 @@ class SignedStores(dict):
         return list(self[site].quarantine.pending())
 
     def revert(self, since_us, at='paris', **options):
-        return SiteRevert(self[at], STOLEN, since_us, TRASH_DAYS, **options)
+        return SiteRevert(self[at], STOLEN, since_us, **options)
 
 
 class Thief:

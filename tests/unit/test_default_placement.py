@@ -118,7 +118,8 @@ def test_restored_image_keeps_its_default_placement(paris):
     rennes.image_update(ADMIN, ID, {'name': 'new'})
     merge_all(paris, rennes)
 
-    restored = trash.restore(rennes, ID, 7, is_local=lambda bits: True)
+    rennes.records.trash_period_us = 7 * 86_400_000_000
+    restored = trash.restore(rennes, ID, is_local=lambda bits: True)
     assert read_image_info(restored).properties['geo_policy'] == 'local'
 
 

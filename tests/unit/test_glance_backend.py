@@ -83,7 +83,7 @@ def start(runtime, simulation):
     def start_backend(glance, is_leader=lambda: True):
         stores = SiteLocalStores({'ceph'}, 'ceph', glance.copy, None)
         backend = GlanceBackend(
-            runtime, 'paris', glance.log, stores, is_leader, 0
+            runtime, 'paris', glance.log, stores, is_leader
         )
         watch(runtime, glance.log, backend).start()
         simulation.run(5)

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 
 from glance_geo.assembly import metadata, stores
-from glance_geo.conf import options
 from glance_geo.core import errors
 from glance_geo.db import api
 from tests.support import commands
@@ -24,7 +23,8 @@ def sites(monkeypatch):
         api.load('memory://', site=name) for name in ('paris', 'rennes')
     )
     paris.records.update('site', 'rennes', lambda present: {'zone': 'eu'})
-    conf = {options.GROUP: SimpleNamespace(geo_trash_days=7)}
+    paris.records.trash_period_us = 7 * 86_400_000_000
+    conf = {}
     monkeypatch.setattr(commands.App, 'configuration', lambda app: conf)
     monkeypatch.setattr(metadata, 'installed_data_api', lambda conf: paris)
     monkeypatch.setattr(stores, 'is_local', lambda conf, image: True)

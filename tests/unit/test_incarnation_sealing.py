@@ -70,7 +70,7 @@ def test_p4_tombstone_gc_does_not_wait_for_sealed_incarnations():
             if to != source:
                 gossip(stores, to, source)
     stats = gc.TombstoneStats()
-    gc.collect_tombstones(stores['nantes'], list(stores), 0, stats)
+    gc.collect_tombstones(stores['nantes'], list(stores), stats)
     assert (stats.waiting, stats.collected) == (0, 1)
 
 

@@ -19,7 +19,7 @@ def test_p9_unreachable_node_appears_in_status_and_metrics(
     pins = mock.Mock(all=list, unpin_requests=list, repair=list)
     probe = mock.Mock(side_effect=errors.Unreachable('connection refused'))
     store = IPFSStore('swarm', pins, probe)
-    ipfs = IPFSBackend(runtime, 'paris', 'paris/paris', None, store, 0)
+    ipfs = IPFSBackend(runtime, 'paris', 'paris/paris', None, store)
     for task in ipfs.workers:
         task.start()
 

@@ -78,9 +78,7 @@ def site(runtime):
         },
     )
     store = IPFSStore('swarm', node, dict)
-    backend = IPFSBackend(
-        runtime, 'rennes', 'rennes/rennes', records, store, 0
-    )
+    backend = IPFSBackend(runtime, 'rennes', 'rennes/rennes', records, store)
     watch(runtime, records, backend).start()
     return records, node, backend
 

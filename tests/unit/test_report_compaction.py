@@ -239,7 +239,7 @@ def forget(store, monkeypatch):
     monkeypatch.setattr(
         store.rounds, 'stable_vector', lambda sites: store.replication.vector()
     )
-    gc.collect_tombstones(store, ['paris'], -1, gc.TombstoneStats())
+    gc.collect_tombstones(store, ['paris'], gc.TombstoneStats())
 
 
 def test_many_images_that_come_and_go_leave_few_pages(node, monkeypatch):

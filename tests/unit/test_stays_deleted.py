@@ -212,7 +212,7 @@ def test_p4_task_marker_expires_with_the_task(sites, monkeypatch):
     later = wall_ms() + 2 * DAY_US // 1000
     monkeypatch.setattr('time.time_ns', lambda: later * 1_000_000)
     # Each site collects its own marker, and peers do not resend theirs.
-    gc.collect_tombstones(sites['paris'], SITES, 0, gc.TombstoneStats())
+    gc.collect_tombstones(sites['paris'], SITES, gc.TombstoneStats())
     sites.compare()
     assert list(markers_of(sites['paris'])) == []
     assert sites.forget() == 2

@@ -24,6 +24,7 @@ def restored(delete, issued_for=ID, extra=None):
     paris, rennes = (
         api.load('memory://', site=s) for s in ('paris', 'rennes')
     )
+    paris.records.trash_period_us = 7 * 86_400_000_000
     fields = uploads.fields('paris', issued_for, MANIFEST, 1)
     fields['prop:geo_policy'] = {'value': 'local', 'removed': False}
     paris.records.create('image', ID, lambda present: fields, extra)
@@ -31,9 +32,7 @@ def restored(delete, issued_for=ID, extra=None):
     delete(paris)
     rennes.image_update(ADMIN, ID, {'name': 'still in use'})
     merge_all(paris, rennes)
-    return paris.records, trash.restore(
-        paris, ID, 7, lambda image_info: True
-    ).id
+    return paris.records, trash.restore(paris, ID, lambda image_info: True).id
 
 
 @pytest.mark.parametrize('issued_for', [ID, EARLIER])

@@ -67,7 +67,7 @@ def test_p4_a_write_built_before_a_renewal_is_in_the_vector(
         assert not list(store.replication.newer(vector))
         store.rounds.join_round(None, begin=True)
         stats = gc.TombstoneStats()
-        gc.collect_tombstones(store, ['paris'], 0, stats)
+        gc.collect_tombstones(store, ['paris'], stats)
         assert (stats.waiting, stats.collected) == (0, 1)
     finally:
         store.backend.close()

@@ -18,7 +18,6 @@ from glance_geo.replication.api.record_handlers import RecordHandlers
 from glance_geo.replication.cluster import site_record
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.signing import Signed, Signer
-from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
 from glance_geo.replication.rpc import messages
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync.gossip import PeerSyncs
@@ -122,12 +121,7 @@ class Node:
         address = nodes[name] if len(nodes) > 1 else None
         self.service = MetadataSyncService(
             self.runtime,
-            AgentSettings(
-                site,
-                name,
-                intervals=intervals,
-                replicas=ReplicaSettings(trash_days=0.0),
-            ),
+            AgentSettings(site, name, intervals=intervals),
             self.records,
             others,
             lambda: SimulatedTransport(network, self._host),

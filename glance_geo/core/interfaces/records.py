@@ -104,6 +104,14 @@ class RecordWriter(RecordReader, Protocol):
     atomically.
     """
 
+    @property
+    def trash_period_us(self) -> int:
+        """How long a deleted image stays in the trash, in microseconds."""
+
+    @property
+    def trash_since_us(self) -> int:
+        """The cutoff of the trash, for ``trash.is_kept``."""
+
     def update(
         self,
         kind: str,

@@ -156,9 +156,12 @@ class SQLRecords(RecordStore):
         source: SQLSource,
         keys: RecordKeys | None = None,
         changed: Callable[[], None] = lambda: None,
+        trash_days: float = 0.0,
     ):
         self._source = source
-        super().__init__(backend, site, changed, keys=keys)
+        super().__init__(
+            backend, site, changed, keys=keys, trash_days=trash_days
+        )
 
     def _create_log(self, fence_dir: str | None) -> ReplicationLog:
         return SQLChangeLog(self, self._source)

@@ -80,8 +80,7 @@ class RecordStore(RecordEntries):
     :param limits: size limits for user writes; None for the defaults
     :param keys: sign and verify replicated records; None for a store that
         trusts all records, such as the target of a migration
-    :param trash_days: days for which a deleted record is protected from other
-        sites' deletion markers and from Glance's scrubber
+    :param trash_days: the trash period, for which a deleted record is kept
     :ivar replication: the version vector, and the records that a peer lacks
     :ivar rollbacks: detects a restored database, and recovers from it
     :ivar rounds: determines the writes that all sites have
@@ -103,7 +102,7 @@ class RecordStore(RecordEntries):
         trash_days: float = 0.0,
     ):
         super().__init__(backend, site)
-        self._trash_us = trash.period_us(trash_days)
+        self.trash_period_us = trash.period_us(trash_days)
         self.keys = keys
         # Every site can write to a shared backend directly.
         self._signatures = (
@@ -162,7 +161,7 @@ class RecordStore(RecordEntries):
     @property
     def trash_since_us(self) -> int:
         """Start of the trash retention period, in microseconds since 1970."""
-        return self.now_us() - self._trash_us
+        return self.now_us() - self.trash_period_us
 
     def _next_receipt(
         self, before: Record | None, after: Record

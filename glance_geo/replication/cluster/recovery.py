@@ -70,20 +70,16 @@ class Recovery:
     """Reverts changes at a core site. Every method is safe to call again.
 
     :param local_site: the name of this site
-    :param trash_days: how long the data of a deleted image is kept
     """
 
-    def __init__(
-        self, records: SiteRecords, local_site: str, trash_days: float
-    ):
+    def __init__(self, records: SiteRecords, local_site: str):
         self._records = records
         self._site = local_site
-        self._trash_us = int(trash_days * _DAY_US)
 
     @property
     def earliest_us(self) -> int:
         """The time before which the undo log has expired."""
-        kept_us = max(UNDO_DAYS * _DAY_US, self._trash_us)
+        kept_us = max(UNDO_DAYS * _DAY_US, self._records.trash_period_us)
         return self._records.now_us() - kept_us
 
     def keep_reverting(self, site: str, since_us: int) -> None:
@@ -175,7 +171,10 @@ class Recovery:
         is_gone = present is None or (
             present.kind == 'image'
             and receipt is not None
-            and (receipt.is_purged or receipt.at_us < now_us - self._trash_us)
+            and (
+                receipt.is_purged
+                or receipt.at_us < self._records.trash_since_us
+            )
         )
         if is_gone and was_deleted and not first.is_creation:
             return _failure(

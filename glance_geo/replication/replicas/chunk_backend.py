@@ -81,7 +81,6 @@ class ReplicaSettings:
     """Operator settings for storing and maintaining a node's replicas.
 
     :ivar gc_interval: seconds between garbage collections
-    :ivar trash_days: days for which the data of an image in the trash is kept
     :ivar site_wide: whether chunks are deduplicated across all projects
     :ivar compact_rate: bytes per second that compaction copies; 0 is unlimited
     :ivar glance_directories: Glance's staging and cache directories, from
@@ -93,7 +92,6 @@ class ReplicaSettings:
     """
 
     gc_interval: float = 600.0
-    trash_days: float = 7.0
     site_wide: bool = False
     compact_rate: float = 0.0
     glance_directories: tuple[str, ...] = ()
@@ -197,14 +195,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
         self.evictor = Evictor(
             runtime, site, records, store, leases, grantors, self.inventory
         )
-        self._releaser = Releaser(
-            runtime.clock,
-            site,
-            records,
-            store,
-            self.inventory,
-            settings.trash_days,
-        )
+        self._releaser = Releaser(site, records, store, self.inventory)
         self.collector = ChunkGarbageCollector(
             store,
             fetcher,

@@ -90,7 +90,6 @@ class GlanceBackend(ReplicaBackend, ImageController):
 
     :param is_leader: returns True if this node is its site's leader, which is
         the only node that requests copies
-    :param trash_days: days for which the data of an image in the trash is kept
     """
 
     def __init__(
@@ -100,14 +99,12 @@ class GlanceBackend(ReplicaBackend, ImageController):
         records: RecordWriter,
         stores: SiteLocalStores,
         is_leader: Callable[[], bool],
-        trash_days: float,
     ):
         self._clock = runtime.clock
         self._site = site
         self._records = records
         self._stores = stores
         self._is_leader = is_leader
-        self._trash_us = int(trash_days * 86_400 * 1_000_000)
         # The images whose last deletion from a store failed.
         self._undeleted: set[str] = set()
         self.controller = ReplicaController(
@@ -239,7 +236,7 @@ class GlanceBackend(ReplicaBackend, ImageController):
         locations = pending_deletions(record, (self._site,))
         if not locations:
             return
-        trash_since = self._clock.time_us() - self._trash_us
+        trash_since = self._records.trash_since_us
         if read_image_info(record, trash_since, self._site).deleted:
             for location in locations:
                 self._stores.delete(location.url, location.store)

@@ -108,7 +108,6 @@ class PinBackend(ReplicaBackend):
 
     A file stays pinned while any image at this site refers to it.
 
-    :param trash_days: days for which the data of an image in the trash is kept
     :ivar sweeper: runs ``sweep`` at the start, and whenever it is woken
     :ivar tasks: all background tasks of the backend
     """
@@ -121,7 +120,6 @@ class PinBackend(ReplicaBackend):
         records: RecordWriter,
         store: str,
         pins: FilePins,
-        trash_days: float,
     ):
         self._clock = runtime.clock
         self._site = site
@@ -129,7 +127,6 @@ class PinBackend(ReplicaBackend):
         self._records = records
         self._store = store
         self._pins = pins
-        self._trash_us = int(trash_days * 86_400 * 1_000_000)
         self._listing = _PinListing({}, {})
         # Replaced after each change of the pins. This also invalidates a
         # listing that another task is loading at that moment.
@@ -281,7 +278,7 @@ class PinBackend(ReplicaBackend):
             return
         images, deleted = read_images_under_id(
             self._records.images_of(name),
-            self._clock.time_us() - self._trash_us,
+            self._records.trash_since_us,
             self._site,
         )
         deleted |= not images and has_only_deletion_marker(self._records, name)
@@ -453,7 +450,6 @@ class IPFSBackend(ImageController):
 
     :param store: None if the site has no ``ipfs`` store; the backend then does
         nothing
-    :param trash_days: days for which the data of an image in the trash is kept
     """
 
     def __init__(
@@ -463,7 +459,6 @@ class IPFSBackend(ImageController):
         node: str,
         records: RecordWriter,
         store: IPFSStore | None,
-        trash_days: float,
     ):
         self._clock = runtime.clock
         self._incidents = logs.Incidents(LOG, runtime.clock.monotonic)
@@ -472,13 +467,7 @@ class IPFSBackend(ImageController):
         self._pins: PinBackend | None = None
         if store is not None:
             self._pins = PinBackend(
-                runtime,
-                site,
-                node,
-                records,
-                store.name,
-                store.pins,
-                trash_days,
+                runtime, site, node, records, store.name, store.pins
             )
             self._tasks = [
                 runtime.task('ipfs', lambda: self._check_health(store)),

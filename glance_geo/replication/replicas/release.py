@@ -19,7 +19,6 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordReader, SiteRecords
 from glance_geo.core.records.record import Record
 from glance_geo.replication.replicas.inventory import ReplicaInventory
-from glance_geo.replication.runtime.clock import Clock
 
 LOG = logging.getLogger(__name__)
 
@@ -45,26 +44,19 @@ def has_only_deletion_marker(records: RecordReader, image: str) -> bool:
 
 
 class Releaser:
-    """Marks local data of deleted images and removed locations as garbage.
-
-    :param trash_days: days for which the data of an image in the trash is kept
-    """
+    """Marks local data of deleted images and removed locations as garbage."""
 
     def __init__(
         self,
-        clock: Clock,
         site: str,
         records: SiteRecords,
         store: LocalChunks,
         inventory: ReplicaInventory,
-        trash_days: float,
     ):
-        self._clock = clock
         self._site = site
         self._records = records
         self._store = store
         self._inventory = inventory
-        self._trash_us = int(trash_days * 86_400 * 1_000_000)
         # Ids of images to look at in the next round.
         self._due: set[str] = set()
         self._in_trash: set[str] = set()
@@ -92,7 +84,7 @@ class Releaser:
         """
         image_records = self._records.images_of(name)
         images, deleted = read_images_under_id(
-            image_records, self._clock.time_us() - self._trash_us, self._site
+            image_records, self._records.trash_since_us, self._site
         )
         deleted |= not image_records and has_only_deletion_marker(
             self._records, name

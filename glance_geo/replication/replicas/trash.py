@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.interfaces.records import RecordReader
+from glance_geo.core.interfaces.records import RecordReader, RecordWriter
 from glance_geo.core.records import trash
 from glance_geo.core.records.record import DeletionReceipt, Record
 from glance_geo.core.replicas import lookup
@@ -55,23 +55,16 @@ class _Deletion(NamedTuple):
 class TrashMonitor(ImageController):
     """Summarizes the records of recently deleted images for the status.
 
-    :param trash_days: days for which the data of an image in the trash is kept
     :param threshold: number of images that one site must delete in an hour to
         cause a warning; 0 disables the warning
     """
 
     def __init__(
-        self,
-        clock: Clock,
-        site: str,
-        records: RecordReader,
-        trash_days: float,
-        threshold: int,
+        self, clock: Clock, site: str, records: RecordWriter, threshold: int
     ):
         self._clock = clock
         self._site = site
         self._records = records
-        self._trash_us = trash.period_us(trash_days)
         self._threshold = threshold
         # Only the watcher's task changes this dictionary.
         self._deletions: dict[str, _Deletion] = {}
@@ -93,7 +86,7 @@ class TrashMonitor(ImageController):
         now_us = self._clock.time_us()
         if abs(now_us - self._pruned_us) > _HOUR_US:
             self._pruned_us = now_us
-            oldest_us = now_us - max(self._trash_us, _HOUR_US)
+            oldest_us = min(self._records.trash_since_us, now_us - _HOUR_US)
             self._deletions = {
                 image: deletion
                 for image, deletion in self._deletions.items()
@@ -110,7 +103,7 @@ class TrashMonitor(ImageController):
             self._deletions.pop(record.id, None)
             return
         now_us = self._clock.time_us()
-        if trash.is_kept(record, now_us - self._trash_us, self._site):
+        if trash.is_kept(record, self._records.trash_since_us, self._site):
             stored = stored_bytes(
                 self._records, record, self._read(f'site/{self._site}')
             )
@@ -125,6 +118,7 @@ class TrashMonitor(ImageController):
     def status(self) -> TrashStatus:
         """Return the size of this site's trash, and any mass deletions."""
         now_us, deletions = self._clock.time_us(), self._deletions.copy()
+        since_us = self._records.trash_since_us
         counts = collections.Counter(
             receipt.site
             for receipt, _ in deletions.values()
@@ -134,7 +128,7 @@ class TrashMonitor(ImageController):
             sum(
                 size
                 for receipt, size in deletions.values()
-                if receipt.at_us > now_us - self._trash_us
+                if receipt.at_us > since_us
             ),
             {
                 site: count

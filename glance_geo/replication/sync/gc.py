@@ -33,7 +33,7 @@ from typing import Any, Protocol
 from glance_geo.core import errors
 from glance_geo.core.images.site_local_stores import pending_deletions
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.records import codec, field_gc, sibling_pruning, trash
+from glance_geo.core.records import codec, field_gc, sibling_pruning
 from glance_geo.core.records.record import Record, includes
 from glance_geo.core.records.resolution import (
     acknowledge_deletion,
@@ -129,16 +129,12 @@ class TombstoneStats:
 
 
 def collect_tombstones(
-    records: SiteRecords,
-    sites: Iterable[str],
-    days: float,
-    stats: TombstoneStats,
+    records: SiteRecords, sites: Iterable[str], stats: TombstoneStats
 ) -> None:
     """Replace the tombstones (deleted records) that all sites have applied
-    with compact deletion markers.
+    with compact deletion markers, after the trash period.
 
     :param sites: the names of all member sites
-    :param days: minimum age of a tombstone, so that operators can inspect it
     :param stats: updated with the counts of this run
     """
     sites = list(sites)
@@ -146,7 +142,7 @@ def collect_tombstones(
         records.rounds.stable_vector(sites),
         records.rounds.awaited_sites(sites),
     )
-    age_us = trash.period_us(days)
+    age_us = records.trash_period_us
     if records.replicates:
         age_us = max(age_us, SHARED_GRACE_US)
     before_us = records.now_us() - age_us
@@ -301,7 +297,6 @@ class LeaderTasks:
     Does nothing unless this node is the site's leader.
 
     :param records: record store wrapped by ``leader_only``
-    :param trash_days: minimum number of days to keep deleted records
     :param tombstone_stats: updated by each tombstone collection
     """
 
@@ -312,7 +307,6 @@ class LeaderTasks:
         peers: PeerTable,
         publisher: SiteRecordPublisher,
         location_keys: SiteKeys,
-        trash_days: float,
         tombstone_stats: TombstoneStats,
         is_leader: Callable[[], bool],
     ):
@@ -322,9 +316,8 @@ class LeaderTasks:
         self._peers = peers
         self._publisher = publisher
         self._location_keys = location_keys
-        self._trash_days = trash_days
         self._is_leader = is_leader
-        self._recovery = Recovery(records, peers.site, trash_days)
+        self._recovery = Recovery(records, peers.site)
         self._tombstone_stats = tombstone_stats
         self._runs = itertools.count()
 
@@ -365,10 +358,7 @@ class LeaderTasks:
         elif not self._is_shared_collection_due():
             return
         collect_tombstones(
-            self._records,
-            self._peers.members(),
-            self._trash_days,
-            self._tombstone_stats,
+            self._records, self._peers.members(), self._tombstone_stats
         )
         collect_field_tombstones(
             self._records, self._site, self._peers.members()
