@@ -10,12 +10,14 @@ import dataclasses
 import json
 import re
 from collections.abc import Collection, Mapping, Sequence
+from datetime import datetime
 from typing import Any
 
 import blake3
 
 from glance_geo.core import errors
 from glance_geo.core.records import validation
+from glance_geo.core.records.observed_time import START_US
 from glance_geo.core.records.record import Context
 from glance_geo.core.records.vectors import Vector
 from glance_geo.core.topology import incarnation_order, incarnation_site
@@ -48,8 +50,8 @@ class DeletedImages:
     """The deleted images that a backup still keeps.
 
     :ivar file: the file with their last live records
-    :ivar since: image ID -> time of the first backup after the deletion, in
-        seconds since 1970 by the clock of the node that was backed up
+    :ivar since: image ID -> start of its retention, in seconds since 1970: the
+        time of this backup, less the observed time for which it has been kept
     :ivar packs: the pack files that only these images need
     """
 
@@ -74,6 +76,7 @@ class Backup:
         lost; '' if image data is not included
     :ivar retention_days: how long deleted images are kept
     :ivar covered: IDs of the images whose data was complete and intact
+    :ivar observed_us: the site's count of observed time
     """
 
     site: str
@@ -87,6 +90,12 @@ class Backup:
     retention_days: int = DEFAULT_RETENTION_DAYS
     deleted: DeletedImages | None = None
     covered: Sequence[str] = ()
+    observed_us: int = START_US
+
+    @property
+    def made_at(self) -> int:
+        """``made`` in seconds since 1970."""
+        return int(datetime.fromisoformat(self.made).timestamp())
 
     @property
     def deleted_since(self) -> Mapping[str, int]:
@@ -108,17 +117,22 @@ class Backup:
 
 
 def select_retained(
-    deleted: Collection[str], since: Mapping[str, int], now: int, days: int
+    deleted: Collection[str], previous: Backup, backup: Backup
 ) -> dict[str, int]:
     """Return the deleted images to keep, with the start of their retention.
 
-    :param since: the result for the previous backup
-    :param now: this node's time, in seconds since 1970
+    An image ages by the observed time between the two backups. The count
+    starts again after a restore, so the difference can be negative.
     """
+    elapsed = max(0, backup.observed_us - previous.observed_us) // 1_000_000
+    ages = {
+        image: max(0, previous.made_at - since) + elapsed
+        for image, since in previous.deleted_since.items()
+    }
     return {
-        image: since.get(image, now)
+        image: backup.made_at - ages.get(image, 0)
         for image in sorted(deleted)
-        if max(0, now - since.get(image, now)) < days * DAY_SECONDS
+        if ages.get(image, 0) < backup.retention_days * DAY_SECONDS
     }
 
 

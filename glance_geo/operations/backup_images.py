@@ -66,7 +66,6 @@ def retain_deleted(
     previous: Backup | None,
     backup: Backup,
     live: Collection[tuple[str, bytes]],
-    now: int,
 ) -> RetainedImages:
     """Write the last live records of the deleted images to a new file.
 
@@ -75,7 +74,6 @@ def retain_deleted(
     because the deleting site chooses their time.
 
     :param live: (image ID, manifest) of the images that are active now
-    :param now: this node's time, in seconds since 1970
     """
     records, manifests = {}, {}
     # The new backup is read too: an image may be deleted while it is made.
@@ -84,12 +82,7 @@ def retain_deleted(
             names = read_image_info(record).manifests
             if not any((record.id, name) in live for name in names):
                 records[record.id], manifests[record.id] = record, names
-    since = backups.select_retained(
-        records,
-        previous.deleted_since if previous else {},
-        now,
-        backup.retention_days,
-    )
+    since = backups.select_retained(records, previous or backup, backup)
     if not since:
         return RetainedImages(None, {})
     path = directory / f'metadata-{uuid.uuid4().hex}.geo'

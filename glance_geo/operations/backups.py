@@ -136,8 +136,7 @@ def create(
         previous = _read_previous(
             directory, node, records is not None, store is not None
         )
-        now = int(clock())
-        created_at = units.moment(now * 1_000_000)
+        created_at = units.moment(int(clock()) * 1_000_000)
         backup = Backup(site, node, created_at, None, 0, {}, None)
         if retention_days is None:
             retention_days = (previous or backup).retention_days
@@ -166,7 +165,7 @@ def create(
             saved = _save_packs(directory, store, previous, in_bytes)
             live = {(r.image, r.manifest) for r in requirements if r.is_active}
             retained = backup_images.retain_deleted(
-                directory, reader, previous, backup, live, now
+                directory, reader, previous, backup, live
             )
             backup, coverage = _add_packs(
                 directory, backup, saved, requirements, retained, in_bytes
@@ -356,6 +355,7 @@ def _add_metadata(
         ),
         records=count,
         vector=vector,
+        observed_us=records.observed.read().count_us,
     )
 
 

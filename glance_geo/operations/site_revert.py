@@ -83,7 +83,7 @@ class SiteRevert:
     def _revert(
         self, dry_run: bool, progress: ProgressReporter
     ) -> RevertReport:
-        earliest = self._recovery.earliest_us
+        earliest = self._records.now_us() - self._recovery.period_us
         return RevertReport(
             list(
                 self._recovery.revert(

@@ -37,7 +37,7 @@ class TrashedImage:
     """A deleted image that is still in the trash and can be restored.
 
     :ivar size: image size in bytes
-    :ivar expires_at: time of permanent deletion, in seconds since 1970
+    :ivar expires_at: expected end of the trash period, in seconds since 1970
     :ivar deleted_by: the site that deleted the image
     :ivar stored: bytes of the image that each site keeps
     """
@@ -87,7 +87,12 @@ def list_images(records: RecordStore) -> Iterator[TrashedImage]:
                 values.get('name'),
                 values.get('owner'),
                 (values.get('data') or {}).get('size'),
-                (receipt.at_us + records.trash_period_us) / 1e6,
+                (
+                    records.now_us()
+                    + receipt.observed_us
+                    - records.trash_since_us
+                )
+                / 1e6,
                 authority.home_of(record),
                 receipt.site,
                 stored_bytes(records, record, sites),

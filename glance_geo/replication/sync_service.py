@@ -20,6 +20,7 @@ from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.cluster.record_cache import RecordCache
 from glance_geo.replication.cluster.site_record import LocalNode
+from glance_geo.replication.cluster.timekeeper import Timekeeper
 from glance_geo.replication.cluster.trust import Invitations
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.local_messages import Links, LinksRequest
@@ -148,6 +149,7 @@ class MetadataSyncService:
             )
         )
         self.liveness = LivenessMonitor(runtime, peers)
+        self.timekeeper = Timekeeper(runtime, records, peers)
         self.distances = Distances(runtime, contacts.leader_records, peers)
         self.invitations = Invitations(site, records, contacts.admission)
         self.location_keys = site_record.SiteKeys(site, records, location_keys)
@@ -204,6 +206,7 @@ class MetadataSyncService:
         """Return the tasks that this site needs besides gossip."""
         tasks = [
             self.liveness.task,
+            self.timekeeper.task,
             self.announce_task,
             self.marker_task,
             self.gc_task,

@@ -89,6 +89,21 @@ class Cloud:
         """Let time pass. In real time, use ``wait_for`` instead."""
         self.environment.sleep(seconds)
 
+    def skip(self, seconds):
+        """Let a long time pass at once, as far as expiries can tell.
+
+        All wall clocks and all counts of observed time advance. Nothing runs,
+        so the agents notice it only in their next periodic rounds.
+        """
+        counts = [(node, node.records.observed.read()) for node in self]
+        for node, before in counts:
+            node.clock_error += seconds
+            node.records.observed.advance(
+                before.count_us,
+                int(seconds * 1e6),
+                node.api.program.run(node.records.now_us),
+            )
+
     def wait_for(self, condition, seconds=120):
         """Let time pass until a function returns a true value, and return it.
 

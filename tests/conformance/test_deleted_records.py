@@ -14,6 +14,7 @@ from glance.common import exception
 from glance_geo.core import errors
 from glance_geo.core.records import trash
 from glance_geo.core.records.limits import MetadataLimits
+from glance_geo.core.records.observed_time import DAY_US, START_US
 from glance_geo.db import api
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records import usage
@@ -22,6 +23,7 @@ from glance_geo.replication.sync import gc
 from tests.riak import RiakCluster
 from tests.support import metadata_backends
 from tests.support.callers import ADMIN
+from tests.support.observed_time import observe
 from tests.support.stored_records import markers_of
 
 SHARED = ('riak', 'cockroachdb', 'redis')
@@ -83,6 +85,8 @@ def collect(calls, days_later, trash_days=7, unreachable=()):
         lambda: True,
     )
     later = records.now_us() + trash.period_us(days_later)
+    passed_us = records.observed.read().count_us - START_US
+    observe(records, days_later - passed_us / DAY_US)
     with mock.patch.object(records, 'now_us', lambda: later):
         tasks.run_once()
     return stats.collected

@@ -12,6 +12,7 @@ from glance_geo.replication.cluster import membership, recovery
 from glance_geo.replication.placement import home
 from glance_geo.replication.rpc.messages import PlacementRequest
 from tests.support.callers import ADMIN
+from tests.support.observed_time import observe
 from tests.support.signed_sites import (
     DELETION,
     HONEST,
@@ -83,9 +84,7 @@ def test_p10_an_earlier_write_does_not_shorten_the_trash_period(
     since = begin_theft(cloud)
     cloud.write(STOLEN, image, {'deletion': {'deleted': False}})
     cloud.sync()
-    monkeypatch.setattr(
-        cloud['paris'], 'now_us', lambda: since + 8 * 86_400_000_000
-    )
+    observe(cloud['paris'], 8)
     cloud.write(STOLEN, image, {'deletion': DELETION})
     cloud.sync()
     assert [r.outcome for r in cloud.revert(since).run().records] == [
@@ -223,10 +222,13 @@ def test_a_revert_names_the_images_that_left_the_trash(cloud, monkeypatch):
     cloud.write(STOLEN, image, {'deletion': DELETION})
     cloud.sync()
     assert not paris.audit.check_index().orphans
-    monkeypatch.setattr(paris, 'now_us', lambda: since + 8 * DAY_US)
+    observe(paris, 8)
     (result,) = cloud.revert(since).preview().records
     assert 'from a backup' in result.error
     monkeypatch.setattr(paris, 'now_us', lambda: since + 31 * DAY_US)
+    recovery.Recovery(paris, 'paris').resume()
+    assert cloud.revert(since).preview().records
+    observe(paris, 23)
     recovery.Recovery(paris, 'paris').resume()
     report = cloud.revert(since).preview()
     assert report.expired_before and not report.records

@@ -19,6 +19,7 @@ from glance_geo.replication.replicas.maintenance import InterruptedDeletions
 from glance_geo.replication.runtime.clock import SystemClock
 from tests.support.callers import ADMIN
 from tests.support.conflicts import ID, delayed_deletion, scrub
+from tests.support.observed_time import observe
 from tests.support.signed_sites import (
     DELETION,
     HONEST,
@@ -55,11 +56,6 @@ def keepers(cloud):
     }
 
 
-def advance(records, microseconds):
-    now_us = records.now_us
-    records.now_us = lambda: now_us() + microseconds
-
-
 def glance(records):
     return api.DataAPI(records, api.NoAgent())
 
@@ -84,7 +80,7 @@ def test_p10_the_home_and_the_deleter_select_the_keepers(
     for site, records in cloud.items():
         rebuilt = [*referenced_data.list_locations(records, site, site, False)]
         assert bool(rebuilt) == (site in expected)
-        advance(records, TRASH_DAYS * DAY_US)
+        observe(records, TRASH_DAYS + 0.1)
     assert not keepers(cloud)
 
 
@@ -185,9 +181,8 @@ def test_p10_a_tombstone_ages_by_local_time(cloud, kind):
     paris, rennes = cloud['paris'], cloud['rennes']
     marker = paris.sign(deletion_markers.make_marker(paris.get(kind, ID)))
     for is_expired in (False, True):
-        assert any(rennes.gc.tombstones(rennes.trash_since_us)) is is_expired
         assert rennes.receive(marker, 'paris') is is_expired
-        advance(rennes, TRASH_DAYS * DAY_US)
+        observe(rennes, TRASH_DAYS + 0.1)
 
 
 def test_the_home_keeps_an_image_that_has_lost_its_receipt(cloud):

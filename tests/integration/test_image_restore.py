@@ -10,9 +10,9 @@ from geolab import uploads
 
 from glance_geo.cmd.backup import BackupCreate
 from glance_geo.core import errors
-from glance_geo.core.backups import DAY_SECONDS
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records import deletion_markers, image_fields
+from glance_geo.core.records.observed_time import DAY_US, START_US
 from glance_geo.db import api
 from glance_geo.operations import backups
 from glance_geo.operations.adoption.verification import GeoStore
@@ -22,6 +22,7 @@ from tests.support import agents, signed_sites
 from tests.support.backups import Paris
 from tests.support.callers import ADMIN
 from tests.support.chunks import IMAGE, OTHER, data_of
+from tests.support.observed_time import observe
 from tests.support.packs import THIRD, flip_data
 from tests.support.signed_sites import prop
 
@@ -53,7 +54,9 @@ def destroy(node, image=IMAGE):
 
 
 def save(node, day, **options):
-    return node.save(clock=lambda: (20_000 + day) * DAY_SECONDS, **options)
+    passed_us = node.records.observed.read().count_us - START_US
+    observe(node.records, day - passed_us / DAY_US)
+    return node.save(**options)
 
 
 def restore(node, *images, at=None, **options):

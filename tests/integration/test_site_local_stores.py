@@ -39,6 +39,7 @@ from tests.support.conflicts import (
     trashed,
 )
 from tests.support.locations import FILE, GEO, create, location, seen, urls
+from tests.support.observed_time import observe
 from tests.support.report_helpers import watch
 
 
@@ -68,7 +69,6 @@ def start_backend(data_api, delete_location, trash_days=0.0):
     simulation, records = Clock(1), data_api.records
     runtime = simulation.runtime()
     runtime.clock.skew = time.time() - runtime.clock.time()
-    records.now_us = runtime.clock.time_us
     records.trash_period_us = int(trash_days * 86_400e6)
     stores = dataclasses.replace(NO_STORES, delete=delete_location)
     backend = GlanceBackend(
@@ -211,8 +211,10 @@ def test_trashed_data_is_freed_when_it_expires(sites):
     simulation, backend = start_backend(
         paris, lambda *location: freed.append(location), trash_days=1 / 24
     )
-    simulation.run(3500)
+    observe(paris.records, 0.99 / 24)
+    simulation.run(200)
     assert freed == []
+    observe(paris.records, 0.02 / 24)
     simulation.run(200)
     assert freed == [(FILE, 'file')]
     assert ID not in backend.controller.queue

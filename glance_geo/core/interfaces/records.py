@@ -15,6 +15,7 @@ from typing import Any, Protocol
 
 from glance_geo.core.interfaces.backend import IndexCheckResult
 from glance_geo.core.records import replica_index
+from glance_geo.core.records.observed_time import ObservedTime
 from glance_geo.core.records.pages import RecordPage
 from glance_geo.core.records.quarantine import QuarantineEntry
 from glance_geo.core.records.record import (
@@ -110,7 +111,10 @@ class RecordWriter(RecordReader, Protocol):
 
     @property
     def trash_since_us(self) -> int:
-        """The cutoff of the trash, for ``trash.is_kept``."""
+        """The cutoff of the trash, for ``trash.is_kept``.
+
+        This is observed time, comparable only with ``observed_us``.
+        """
 
     def update(
         self,
@@ -151,6 +155,22 @@ class RecordWriter(RecordReader, Protocol):
         """
 
 
+class ObservedClock(Protocol):
+    """The durable count of observed time (``core.records.observed_time``)."""
+
+    def read(self) -> ObservedTime:
+        """Return the stored count."""
+
+    def advance(
+        self, from_us: int, elapsed_us: int, wall_us: int
+    ) -> ObservedTime:
+        """Add an interval if the count is still ``from_us``.
+
+        :param wall_us: the wall clock at the end of the interval
+        :returns: the stored count, whether or not this call changed it
+        """
+
+
 class RecordUndoLog(Protocol):
     """The changes that a core site has received from edge sites."""
 
@@ -166,8 +186,8 @@ class RecordUndoLog(Protocol):
     def discard(self, id: str) -> None:
         """Remove an entry, if it exists."""
 
-    def expire(self, before_us: int) -> None:
-        """Remove the entries before a time, in microseconds since 1970."""
+    def expire(self, age_us: int) -> None:
+        """Discard the entries that are older than an observed time."""
 
 
 class RecordReplication(Protocol):
@@ -622,6 +642,10 @@ class SiteRecords(RecordWriter, Protocol):
         Code that commands and the agent share uses this time to write and to
         check the times in records.
         """
+
+    @property
+    def observed(self) -> ObservedClock:
+        """The time base of irreversible expiries."""
 
     def watch(self, touched: Callable[[str], None]) -> None:
         """Register a callback for records that this process merges or purges.

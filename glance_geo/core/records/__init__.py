@@ -20,6 +20,7 @@ merged.
 - ``deletion_markers``, ``field_gc``: garbage collection of tombstones
 - ``sibling_pruning``: shrinks records that grew too large by merging
 - ``lifetimes``: expiry of tasks
+- ``observed_time``: the time base of irreversible expiries
 - ``quarantine``: records that are kept for an operator to inspect
 - ``revert``: reverts the writes of an untrusted site
 - ``trash``: decides which sites keep the data of a deleted image

@@ -18,6 +18,7 @@ import msgpack
 
 from glance_geo.core import errors
 from glance_geo.core.records import collisions
+from glance_geo.core.records.observed_time import START_US
 from glance_geo.core.records.record import (
     GONE,
     PENDING,
@@ -59,6 +60,7 @@ _UNDERSTOOD = frozenset(
 )
 _UNREADABLE = b'\0'
 _CHECK_BYTES = 8
+_RECEIPT_TYPES = [int, str, str, bool, bool, int]
 NUMBER_END = 1 << 63
 """Exclusive upper bound for write counters and clock readings."""
 MAX_VERSION_COST = 4_000_000
@@ -129,7 +131,9 @@ def encode(record: Record | Unreadable) -> bytes:
             _encode_version(version, record) for version in record.versions
         ]
     if record.receipt:
-        document['t'] = list(record.receipt)
+        # A receipt of release 0.9.0 keeps its size, which is indexed.
+        is_dated = record.receipt.observed_us != START_US
+        document['t'] = list(record.receipt[: None if is_dated else -1])
     document['h'] = bytes(_CHECK_BYTES)
     body = _pack(document)[:-_CHECK_BYTES]
     return bytes([VERSION]) + body + _checksum(body)
@@ -297,7 +301,8 @@ def _decode_current_version(
 
 
 def _decode_receipt(items: list[Any]) -> DeletionReceipt:
-    if [*map(type, items)] != [int, str, str, bool, bool]:
+    # Release 0.9.0 did not write the last item.
+    if [*map(type, items)] not in (_RECEIPT_TYPES, _RECEIPT_TYPES[:-1]):
         raise TypeError('the deletion receipt is malformed')
     at_us, site, keepers, *flags = items
     return DeletionReceipt(at_us, site, Keepers(keepers), *flags)

@@ -20,6 +20,7 @@ import enum
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
+from glance_geo.core.records.observed_time import START_US
 from glance_geo.core.roles import Credential, Role
 from glance_geo.core.topology import incarnation_site
 
@@ -178,6 +179,8 @@ class DeletionReceipt(NamedTuple):
     :ivar site: the site that deleted the record
     :ivar was_live: this site had the record before the deletion arrived
     :ivar is_purged: an operator has removed the image from the trash
+    :ivar observed_us: the count of observed time at the arrival, from which
+        the trash period runs
     """
 
     at_us: int
@@ -185,6 +188,7 @@ class DeletionReceipt(NamedTuple):
     keepers: Keepers
     was_live: bool
     is_purged: bool = False
+    observed_us: int = START_US
 
 
 @dataclasses.dataclass

@@ -215,9 +215,9 @@ def attribute_deletion(
 def is_recent(record: Record, since_us: int) -> bool:
     """Return True if a record's deletion arrived at this site after a time.
 
-    :param since_us: microseconds since 1970
+    :param since_us: a count of observed time
     """
-    return record.receipt is not None and record.receipt.at_us > since_us
+    return record.receipt is not None and record.receipt.observed_us > since_us
 
 
 def is_purged(record: Record) -> bool:
@@ -229,11 +229,11 @@ def is_purged(record: Record) -> bool:
 def is_kept(record: Record, since_us: int, site: str | None = None) -> bool:
     """Return True if an image is in the trash.
 
-    :param since_us: start of the retention period, in microseconds since 1970
+    :param since_us: start of the trash period, in observed time
     :param site: also require that this site keeps the data that it has
     """
     receipt = receipt_of(record)
-    if receipt is None or receipt.is_purged or receipt.at_us <= since_us:
+    if receipt is None or receipt.is_purged or receipt.observed_us <= since_us:
         return False
     if resolution.conflicting_deletion_time(record) is not None:
         return True

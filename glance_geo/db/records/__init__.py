@@ -12,7 +12,8 @@
 - ``limits`` enforces size limits, and ``usage`` tracks per-project totals.
 - ``lookups`` finds sites and moved images without an index query.
 - ``local_state`` stores unreplicated documents, among them the
-  ``node_registry`` (with leader election) and the ``quarantine``.
+  ``node_registry`` (with leader election), the ``quarantine`` and the
+  ``observed_clock``.
 - ``change_feed`` polls for changes on backends without sequence numbers.
 - ``signatures`` signs and verifies replicated records, and ``undo_log`` keeps
   the values that edge sites replace.

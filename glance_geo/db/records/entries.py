@@ -21,6 +21,7 @@ from glance_geo.core.records.record import (
 from glance_geo.db.records import incarnations, index_terms
 from glance_geo.db.records.local_state import LocalStateStore, load_round
 from glance_geo.db.records.lookups import KeyLookups
+from glance_geo.db.records.observed_clock import StoredObservedClock
 from glance_geo.db.records.quarantine import QuarantineStore
 from glance_geo.db.records.undo_log import UndoLog
 
@@ -67,7 +68,8 @@ class RecordEntries:
             backend, site, self.local_state, self.seen_at
         )
         self._lookups = None if self.numbered else KeyLookups(backend)
-        self.undo_log = UndoLog(backend, self.local_state)
+        self.observed = StoredObservedClock(backend, site)
+        self.undo_log = UndoLog(backend, self.local_state, self.observed)
         self._on_change: Callable[[str], None] = lambda key: None
 
     def watch(self, on_change: Callable[[str], None]) -> None:

@@ -243,8 +243,7 @@ class RecordCollector:
             is_current = self._records.numbered or index_terms.has(
                 record, (index_terms.GONE, index_terms.MARKERS_UNTIL), term
             )
-            # The index has the time that the deleting site chose.
-            if is_current and not trash.is_recent(record, before_us):
+            if is_current:
                 yield record, entry.token
 
     def purge_from_trash(self, key: str) -> None:

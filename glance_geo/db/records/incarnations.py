@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Entry
-from glance_geo.core.records import codec, collisions
+from glance_geo.core.records import codec, collisions, trash
 from glance_geo.core.records.record import PENDING, Record
 
 
@@ -61,4 +61,11 @@ def decode(entry: Entry) -> Sequence[Record]:
     for other in others:
         winner, *displaced = collisions.reconcile(records[0], other)
         records = [winner, *records[1:], *displaced]
+    if others and trash.is_deleted(records[0]):
+        # Merging drops the receipts, and with them the start of the period.
+        records[0].receipt = max(
+            filter(None, (sibling.receipt for sibling in (first, *others))),
+            key=lambda receipt: (receipt.observed_us, receipt.is_purged),
+            default=None,
+        )
     return records

@@ -23,6 +23,7 @@ from glance_geo.core.records import (
     codec,
     collisions,
     deletion_markers,
+    observed_time,
     trash,
     validation,
     versions,
@@ -160,14 +161,33 @@ class RecordStore(RecordEntries):
 
     @property
     def trash_since_us(self) -> int:
-        """Start of the trash retention period, in microseconds since 1970."""
-        return self.now_us() - self.trash_period_us
+        """The cutoff of the trash, in observed time."""
+        if not self.trash_period_us:
+            return codec.NUMBER_END
+        step_us = observed_time.step_us(self.trash_period_us)
+        count_us = self.observed.recent(step_us / 1e7).count_us
+        # The count in a receipt was up to two steps old when it was read.
+        return count_us - self.trash_period_us - 2 * step_us
 
     def _next_receipt(
         self, before: Record | None, after: Record
     ) -> DeletionReceipt | None:
         sites = trash.SiteLookup(self._is_core, self._is_leaving)
-        return trash.next_receipt(before, after, self.now_us(), sites)
+        receipt = trash.next_receipt(before, after, self.now_us(), sites)
+        is_known = (
+            before
+            and before.creation == after.creation
+            and trash.is_deleted(before)
+        )
+        return receipt if is_known else self._begin_period(receipt)
+
+    def _begin_period(
+        self, receipt: DeletionReceipt | None
+    ) -> DeletionReceipt | None:
+        """Return a receipt whose trash period begins now."""
+        return receipt and receipt._replace(
+            observed_us=self.observed.read().count_us
+        )
 
     def _is_core(self, site: str) -> bool:
         if self._signatures:
@@ -578,10 +598,13 @@ class RecordStore(RecordEntries):
                 )
             if merged.is_marker and previous is not None:
                 self.gc.quarantine_if_live(previous)
-            # A backup supplies its receipts, but a peer never does.
+            # A backup supplies its receipts, but a peer never does. Their
+            # counts of observed time mean nothing in another database.
             if previous or reconciler is not versions.reconcile_trusted:
                 receipt = self._next_receipt(previous, merged)
-                merged = _with_receipt(merged, receipt)
+            else:
+                receipt = self._begin_period(trash.receipt_of(merged))
+            merged = _with_receipt(merged, receipt)
             self.add_to_lookups(merged)
             encoded = codec.encode(merged)
             if len(encoded) > codec.MAX_RECORD_BYTES:

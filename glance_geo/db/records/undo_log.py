@@ -9,7 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from glance_geo.core.interfaces.backend import MetadataBackend, Term
-from glance_geo.core.interfaces.records import RecordUndoLog
+from glance_geo.core.interfaces.records import ObservedClock, RecordUndoLog
+from glance_geo.core.records.observed_time import START_US
 from glance_geo.core.records.record import Sibling, Siblings
 from glance_geo.core.records.revert import FieldChange, SiteChange, UndoEntry
 from glance_geo.db.records.local_state import LocalStateStore
@@ -37,7 +38,13 @@ def _position(site: str, at_us: int) -> str:
 class UndoLog(RecordUndoLog):
     """Stores each entry as a local document named ``undo/SITE/TIME-NONCE``."""
 
-    def __init__(self, backend: MetadataBackend, local_state: LocalStateStore):
+    def __init__(
+        self,
+        backend: MetadataBackend,
+        local_state: LocalStateStore,
+        observed: ObservedClock,
+    ):
+        self._observed = observed
         self._backend = backend
         self._local_state = local_state
 
@@ -49,6 +56,7 @@ class UndoLog(RecordUndoLog):
         document = {
             'key': key,
             'at': now_us,
+            'observed': self._observed.read().count_us,
             'created': change.is_creation,
             'fields': {
                 name: [_pack(added), _pack(removed)]
@@ -95,10 +103,14 @@ class UndoLog(RecordUndoLog):
     def discard(self, id: str) -> None:
         self._backend.delete(self._local_state.key(_PREFIX + id))
 
-    def expire(self, before_us: int) -> None:
+    def expire(self, age_us: int) -> None:
         position = b''
         while first := self._backend.scan(_INDEX, position, None, False, 1):
             site = first[0][0].decode().partition('/')[0]
-            for id in self._ids(f'{site}/', _position(site, before_us)):
+            for id in self._ids(f'{site}/', f'{site}/~'):
+                document = self._local_state.get(_PREFIX + id)
+                began_us = document.get('observed', START_US)
+                if self._observed.read().count_us - began_us <= age_us:
+                    break
                 self.discard(id)
             position = f'{site}/~'.encode()

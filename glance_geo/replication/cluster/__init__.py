@@ -13,6 +13,7 @@ running.
 - ``distances``: estimated round-trip times to other sites
 - ``leader``: the leader node of a site, and duplicate site names
 - ``certificate_expiry``: reloads the certificate and warns before expiry
+- ``timekeeper``: counts the time that irreversible expiries use
 - ``peer_directory``: assembles one node's view of the cluster
 - ``recovery``: reverts the changes of a compromised edge site
 """

@@ -77,10 +77,9 @@ class Recovery:
         self._site = local_site
 
     @property
-    def earliest_us(self) -> int:
-        """The time before which the undo log has expired."""
-        kept_us = max(UNDO_DAYS * _DAY_US, self._records.trash_period_us)
-        return self._records.now_us() - kept_us
+    def period_us(self) -> int:
+        """How long the undo log keeps a change, in microseconds."""
+        return max(UNDO_DAYS * _DAY_US, self._records.trash_period_us)
 
     def keep_reverting(self, site: str, since_us: int) -> None:
         """Make ``resume`` revert a site's changes until it is readmitted."""
@@ -90,7 +89,7 @@ class Recovery:
 
     def resume(self) -> None:
         """Revert late changes of retired sites, and expire the undo log."""
-        self._records.undo_log.expire(self.earliest_us)
+        self._records.undo_log.expire(self.period_us)
         for site, since_us in self._records.local_state.get(_STANDING).items():
             if not membership.retired(self._records.get('site', site)):
                 self._stop_reverting(site)
@@ -173,7 +172,7 @@ class Recovery:
             and receipt is not None
             and (
                 receipt.is_purged
-                or receipt.at_us < self._records.trash_since_us
+                or receipt.observed_us <= self._records.trash_since_us
             )
         )
         if is_gone and was_deleted and not first.is_creation:

@@ -809,6 +809,8 @@ class PlacementController(ImageController):
                 reservations.by_image.pop(image, None)
 
     def _remove_prefetches(self, image: str, expired_at: int | None) -> None:
+        if expired_at is not None:
+            expired_at = self._records.observed.read().confirm(expired_at)
         if self._prefetch_removals >= _MAX_PREFETCH_REMOVALS:
             return  # The next check queues the image again.
         removed = self._write(

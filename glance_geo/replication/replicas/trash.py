@@ -86,11 +86,11 @@ class TrashMonitor(ImageController):
         now_us = self._clock.time_us()
         if abs(now_us - self._pruned_us) > _HOUR_US:
             self._pruned_us = now_us
-            oldest_us = min(self._records.trash_since_us, now_us - _HOUR_US)
             self._deletions = {
                 image: deletion
                 for image, deletion in self._deletions.items()
-                if deletion.receipt.at_us > oldest_us
+                if deletion.receipt.at_us > now_us - _HOUR_US
+                or deletion.receipt.observed_us > self._records.trash_since_us
             }
 
     def _read(self, key: str) -> list[Record]:
@@ -118,7 +118,6 @@ class TrashMonitor(ImageController):
     def status(self) -> TrashStatus:
         """Return the size of this site's trash, and any mass deletions."""
         now_us, deletions = self._clock.time_us(), self._deletions.copy()
-        since_us = self._records.trash_since_us
         counts = collections.Counter(
             receipt.site
             for receipt, _ in deletions.values()
@@ -128,7 +127,7 @@ class TrashMonitor(ImageController):
             sum(
                 size
                 for receipt, size in deletions.values()
-                if receipt.at_us > since_us
+                if size and receipt.observed_us > self._records.trash_since_us
             ),
             {
                 site: count

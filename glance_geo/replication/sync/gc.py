@@ -33,7 +33,7 @@ from typing import Any, Protocol
 from glance_geo.core import errors
 from glance_geo.core.images.site_local_stores import pending_deletions
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.records import codec, field_gc, sibling_pruning
+from glance_geo.core.records import codec, field_gc, sibling_pruning, trash
 from glance_geo.core.records.record import Record, includes
 from glance_geo.core.records.resolution import (
     acknowledge_deletion,
@@ -145,9 +145,15 @@ def collect_tombstones(
     age_us = records.trash_period_us
     if records.replicates:
         age_us = max(age_us, SHARED_GRACE_US)
-    before_us = records.now_us() - age_us
+    now_us = records.now_us()
     waiting, blocked, collected = 0, collections.Counter[str](), 0
-    for record, token in records.gc.tombstones(before_us):
+    for record, token in records.gc.tombstones(now_us - age_us):
+        # The index has only wall-clock times, which the writing site chose.
+        if trash.is_recent(record, records.trash_since_us) or (
+            record.kind == 'task'
+            and records.observed.read().confirm(now_us) < now_us
+        ):
+            continue
         # A site that must still delete image data from its site-local store
         # needs the tombstone too.
         pending_sites = {
