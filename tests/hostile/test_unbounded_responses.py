@@ -69,7 +69,7 @@ def test_p7_quarantined_records_use_bounded_disk_space(byzantine):
     huge = ({'x' * n: 'x' * (12 << 20)} for n in range(2))
     inject_records(nantes, *(b'\1' + mutations.packed(h) for h in huge))
     byzantine.wait_for(lambda: paris.status().quarantined)
-    assert [e.value for e in paris.records.quarantine.pending()] == [None] * 2
+    assert {e.value for e in paris.records.quarantine.pending()} == {None}
     files = paris.data.glob('metadata.db*')
     assert sum(file.stat().st_size for file in files) < 8 << 20
 

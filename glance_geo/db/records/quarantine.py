@@ -19,7 +19,7 @@ from glance_geo.core.interfaces.backend import (
     Term,
     Trait,
 )
-from glance_geo.core.records import codec, validation
+from glance_geo.core.records import codec, digests, validation
 from glance_geo.core.records.quarantine import (
     FROM_PEERS,
     PRUNED,
@@ -44,8 +44,10 @@ _MAXIMUM = 1000
 """
 HOLD_MS = 60_000
 """How long a rejected record holds back the version vector, so that another
-peer can deliver a valid copy. After that, anti-entropy would find such a copy.
-Without a limit, every later write would be sent again at every sync."""
+peer can deliver a valid copy. After that, only the record itself is requested
+again. Otherwise every later write would be sent again at every sync."""
+_MAX_CONTENTS = 8
+"""How many rejected states of one record an entry recognizes."""
 _MAX_PRUNED_ENTRIES = 100
 """Maximum entries for pruned values, so that users cannot fill the disk."""
 
@@ -55,6 +57,24 @@ def _index_terms(id: str, kind: str, peer: str | None) -> tuple[Term, ...]:
         Term(index_terms.QUARANTINE, id.encode()),
         Term(index_terms.quarantine_index(kind, peer), id.encode()),
     )
+
+
+def _identify(
+    key: str, reason: str, value: bytes, peer: str | None
+) -> tuple[bytes, bytes]:
+    """Return what a quarantine entry is about, and a digest of its content.
+
+    Neither depends on a record's signatures, which change whenever it is sent,
+    or on the peer that relays it.
+    """
+    if peer is None:
+        return f'None {key} '.encode() + value, b''
+    try:
+        record = codec.decode(value)
+    except (errors.RecordCorrupt, errors.RecordTooNew):
+        return f'{peer} {key} {reason if value else ""}'.encode(), b''
+    # A copy in a newer format needs another remedy: an upgrade.
+    return f'{key} {bool(record.sealed)}'.encode(), digests.digest(record)
 
 
 def _is_awaited(document: Mapping[str, Any]) -> bool:
@@ -94,6 +114,9 @@ class QuarantineStore:
     ) -> bool:
         """Quarantine a record's data for an operator to inspect. Idempotent.
 
+        A record from peers has one entry, which keeps the first copy. Once the
+        entry is discarded or resolved, only new content opens it again.
+
         :param kind: category of the entry, such as ``REFUSED`` (a peer's
             record failed validation) or ``DAMAGED`` (a local record was
             unreadable)
@@ -105,14 +128,14 @@ class QuarantineStore:
             received, so that another peer can deliver a valid copy; False once
             the entry was discarded or has been kept for a minute (``HOLD_MS``)
         """
+        subject, content = _identify(key, reason, value, peer)
         id = hashlib.blake2b(
-            f'{kind} {peer} {key} '.encode() + value, digest_size=6
+            f'{kind} '.encode() + subject, digest_size=6
         ).hexdigest()
-        existing = self._backend.get(self._local_state.key(f'aside/{id}'))
-        if existing is not None:
-            return _is_awaited(
-                self._local_state.decode_entry('aside', existing)
-            )
+        existing = self._local_state.get(f'aside/{id}')
+        known = existing.get('contents', [b''])
+        if existing and (content in known or self._is_pending(self.get(id))):
+            return _is_awaited(existing)
         if peer:
             entries = self._backend.scan(
                 index_terms.quarantine_index(kind, peer), limit=_MAXIMUM
@@ -136,17 +159,15 @@ class QuarantineStore:
             self._local_state.change(_USED, lambda present: {'used': True})
         self._local_state.change(
             f'aside/{id}',
-            lambda present: (
-                present
-                or {
-                    'what': kind,
-                    'peer': peer,
-                    'key': key[:_MAX_TEXT_LENGTH],
-                    'why': reason[:_MAX_TEXT_LENGTH],
-                    'at': wall_ms(),
-                    'value': value if len(value) <= max_bytes else None,
-                }
-            ),
+            lambda present: {
+                'what': kind,
+                'peer': peer,
+                'key': key[:_MAX_TEXT_LENGTH],
+                'why': reason[:_MAX_TEXT_LENGTH],
+                'at': wall_ms(),
+                'value': value if len(value) <= max_bytes else None,
+                'contents': [content, *known][:_MAX_CONTENTS],
+            },
             _index_terms(id, kind, peer),
         )
         return True
@@ -211,9 +232,12 @@ class QuarantineStore:
         # backend involves the database nodes of all sites.
         if self._is_shared and not self._local_state.get(_USED):
             return
-        for entry in self.all(limit):
-            if entry.kind != REFUSED or not self._was_received(entry):
-                yield entry
+        yield from filter(self._is_pending, self.all(limit))
+
+    def _is_pending(self, entry: QuarantineEntry | None) -> bool:
+        return entry is not None and not (
+            entry.kind == REFUSED and self._was_received(entry)
+        )
 
     def _was_received(self, entry: QuarantineEntry) -> bool:
         try:

@@ -22,7 +22,7 @@ digests, which ``repair`` then uses.
 
 import dataclasses
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 
 from msgspec import UNSET
 
@@ -202,8 +202,21 @@ def repair(
         if digest == digests.UNREADABLE
         and local.get(key, digests.UNREADABLE) == digests.UNREADABLE
     ]
-    if not differing:
-        return
+    if differing:
+        result.merged += fetch(records, peer, differing, ask, local)
+
+
+def fetch(
+    records: SiteRecords,
+    peer: PeerClient,
+    keys: Sequence[str],
+    ask: LatestWriteQuery,
+    local: Container[str] = (),
+) -> int:
+    """Merge a peer's records, and return how many local records changed.
+
+    :param local: keys that exist at this site, so were not garbage-collected
+    """
     ingester = RecordIngester(
         records,
         peer.site,
@@ -214,7 +227,7 @@ def repair(
             ask,
         ).check,
     )
-    requested = frozenset(differing)
+    requested = frozenset(keys)
 
     def missing(record: Record) -> bool:
         if record.key not in requested:
@@ -225,10 +238,10 @@ def repair(
             record
         )
 
-    with peer.states(differing) as frames:
+    with peer.states(keys) as frames:
         for frame in frames:
             ingester.take(frame, missing)
-    result.merged += ingester.changed
+    return ingester.changed
 
 
 def answer_ranges(own: DigestCache, request: RangesRequest) -> RangesResponse:

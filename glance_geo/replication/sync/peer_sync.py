@@ -23,12 +23,14 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, includes, join
 from glance_geo.core.records.stability_rounds import Round
+from glance_geo.core.records.validation import is_key
 from glance_geo.core.status import PeerStatus
 from glance_geo.core.topology import incarnation_site
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.peers import Peer, PeerTable
 from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.runtime.backoff import Backoff
 from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import Signal
@@ -37,6 +39,7 @@ from glance_geo.replication.sync.anti_entropy import (
     AuditResult,
     PeerNotReady,
     RangeAudit,
+    fetch,
 )
 from glance_geo.replication.sync.attestation import (
     Attestations,
@@ -66,6 +69,8 @@ _DOWN_SECONDS = 2.0
 # Changes found without a notification wait twice as long.
 _FORWARD_SECONDS = 0.2
 
+_RETRY_BACKOFF = Backoff(60.0)
+_RETRIED_RECORDS = 100
 MAX_EXCHANGES = 16
 """Maximum number of simultaneous exchanges with responsive peers. The same
 number applies separately to all other peers, which may block a thread until a
@@ -179,6 +184,8 @@ class PeerMaintenance:
         self._audit_interval = audit_interval
         self._agreed: Round | None = None
         self._round_due = -math.inf
+        self._retries = 0
+        self._retry_due = clock.monotonic() + _RETRY_BACKOFF.initial
         # Delay the first audit, because a starting site must pull records
         # first.
         self._audit_due = clock.monotonic() + audit_interval
@@ -188,10 +195,10 @@ class PeerMaintenance:
         self._interrupted = False
 
     def run_once(self) -> bool:
-        """Exchange the stability round, and run a few steps of an audit, if
-        they are due.
+        """Exchange the stability round, retry rejected records, and run a few
+        steps of an audit, if they are due.
 
-        :returns: True if the audit changed local records
+        :returns: True if local records changed
         """
         now = self._clock.monotonic()
         if self._records.replicates:
@@ -201,9 +208,11 @@ class PeerMaintenance:
             self._agreed = gc.exchange_round(
                 self._records, self._peer, self._agreed
             )
-        if not self._audit_interval or now < self._audit_due:
-            return False
         repaired = self.repaired
+        if now >= self._retry_due:
+            self._retry_rejected(now)
+        if not self._audit_interval or now < self._audit_due:
+            return self.repaired != repaired
         try:
             self._run_audit(_AUDIT_STEPS)
         except PeerNotReady:
@@ -211,6 +220,24 @@ class PeerMaintenance:
                 self._audit_interval, _NOT_READY_SECONDS
             )
         return self.repaired != repaired
+
+    def _retry_rejected(self, now: float) -> None:
+        """Request the quarantined records again, at growing intervals.
+
+        The peer may have a valid copy, or the cause of the rejection may have
+        ended. Pulls do not repeat these records.
+        """
+        keys = {
+            entry.key
+            for entry in self._records.quarantine.pending(_RETRIED_RECORDS)
+            if entry.peer and entry.value != b'' and is_key(entry.key)
+        }
+        self._retries = self._retries + 1 if keys else 0
+        self._retry_due = now + _RETRY_BACKOFF.delay(max(1, self._retries))
+        if keys:
+            self.repaired += fetch(
+                self._records, self._peer, sorted(keys), self._ask
+            )
 
     @property
     def unfinished(self) -> bool:
