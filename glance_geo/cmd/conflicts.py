@@ -35,7 +35,12 @@ class ConflictsList(output.Lister):
     Each row is one of the conflicting values. State is "current" for the value
     that users see, and "alternative" for the other values. State "displaced"
     marks a record that was moved because another site created a record with
-    the same ID. Use "glance-geo conflicts resolve" to choose a value.
+    the same ID, or had already accepted an upload for it. Use "glance-geo
+    conflicts resolve" to choose a value.
+
+    State "undone" marks a change at this edge site that a concurrent change,
+    such as a protection, forbids. Repeat the change at a core site if it is
+    still needed, and remove the row with "glance-geo quarantine discard".
     """
 
     examples = ('conflicts list',)
@@ -45,7 +50,10 @@ class ConflictsList(output.Lister):
         records = metadata.installed_data_api(self.app.configuration()).records
         return ('Kind', 'ID', *_VALUE_COLUMNS), [
             (sibling.kind, sibling.id, *_make_row(sibling))
-            for sibling in conflicts.open_conflicts(records)
+            for sibling in (
+                *conflicts.open_conflicts(records),
+                *conflicts.undone_changes(records),
+            )
         ]
 
 

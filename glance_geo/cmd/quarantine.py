@@ -46,8 +46,8 @@ class QuarantineList(output.Lister):
     were removed from a record because they made it too large.
 
     Kind "unauthorized" means that a record from a peer was unsigned or forged,
-    or had a forbidden change. A local change that a concurrent change forbids
-    is listed as "dropped".
+    or had a forbidden change. Kind "undone" means that a change at this edge
+    site has no effect, because a concurrent change forbids it.
 
     The Advice column shows the actions that are possible for each entry.
     """

@@ -24,6 +24,7 @@ from glance_geo.core.placement import policy, prefetch, replica_set
 from glance_geo.core.placement.policy import Decision
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.placement.replica_set import ReplicaSet
+from glance_geo.core.records.authority import origin_of
 from glance_geo.core.records.collisions import MOVED_FROM
 from glance_geo.core.records.families import PREFETCHES
 from glance_geo.core.records.record import Record
@@ -77,6 +78,50 @@ def member_zones(site_records: Iterable[Record]) -> dict[str, str]:
         for record in site_records
         if not resolved_values(record).get('retired')
     }
+
+
+def successor_of(site_records: Iterable[Record]) -> str | None:
+    """Return the core site that inherits the images of retired sites."""
+    return min(_members(site_records, Role.EDGE), default=None)
+
+
+def _members(
+    site_records: Iterable[Record], except_role: Role | None = None
+) -> set[str]:
+    return {
+        record.id
+        for record in site_records
+        if not resolved_values(record).get('retired')
+        and (
+            not except_role or SiteInfo.from_record(record).role != except_role
+        )
+    }
+
+
+def current_home(
+    home: str | None, site_records: Collection[Record]
+) -> str | None:
+    """Return an image's home site, or its successor if that site is retired.
+
+    The successor coordinates the image, and stores it only if placement asks.
+    """
+    retired = {record.id for record in site_records} - _members(site_records)
+    return (successor_of(site_records) or home) if home in retired else home
+
+
+def managing_site(
+    image: Record, site_records: Collection[Record]
+) -> str | None:
+    """Return the site that uses the owner's rights on behalf of other sites.
+
+    This is the image's home, unless that is retired, or is an edge site that
+    did not create the image. A core site then takes its place.
+    """
+    home = current_home(resolved_values(image).get('home'), site_records)
+    edges = _members(site_records) - _members(site_records, Role.EDGE)
+    if home in edges and home != origin_of(image):
+        return successor_of(site_records) or origin_of(image)
+    return home
 
 
 class Placement:
@@ -371,7 +416,7 @@ def _is_original(records: RecordReader, image: Record) -> bool:
 def _may_store(records: RecordReader, image: Record, site: str) -> bool:
     """Return True if an image's own placement allows a site to store it."""
     image_info = dataclasses.replace(read_image_info(image), moved_from=None)
-    return site == image_info.home or denial(records, image_info, site) is None
+    return site == origin_of(image) or not denial(records, image_info, site)
 
 
 def alias_denial(
@@ -379,7 +424,7 @@ def alias_denial(
 ) -> str | None:
     """Check that an edge site may use the data in an image's locations.
 
-    The home of an image may restore it. Another site may have uploaded the
+    The origin of an image may restore it. Another site may have uploaded the
     same data under the same ID, which is accepted if it may read that image.
 
     :param known: accepted states of the alias, whose data is not checked again
@@ -402,7 +447,7 @@ def alias_denial(
     used: set[bytes | str] = set()
     for other in records.images_of(origin) if added else ():
         image_info = read_image_info(other)
-        if image_info.home == site or (
+        if origin_of(other) == site or (
             other.id == origin
             and image_info.ready
             and _may_store(records, other, site)
@@ -412,8 +457,8 @@ def alias_denial(
     if added.isdisjoint(used):
         return None
     return (
-        f'only the home site of image {origin} or a core site can use its '
-        'data for another image'
+        f'only the site that created image {origin} or a core site can use '
+        'its data for another image'
     )
 
 

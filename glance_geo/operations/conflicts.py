@@ -6,10 +6,21 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.interfaces.records import RecordReader, RecordWriter
+from glance_geo.core.interfaces.records import (
+    RecordReader,
+    RecordWriter,
+    SiteRecords,
+)
 from glance_geo.core.placement import policy
-from glance_geo.core.records import clock, collisions, fields, image_fields
+from glance_geo.core.records import (
+    clock,
+    codec,
+    collisions,
+    fields,
+    image_fields,
+)
 from glance_geo.core.records.families import PROPERTIES
+from glance_geo.core.records.quarantine import UNDONE
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import conflicts, visible_content
 from glance_geo.core.topology import incarnation_site
@@ -29,7 +40,7 @@ class ConflictValue:
     :ivar written: time of the write, in milliseconds since 1970
     :ivar state: ``current`` for the value that Glance returns, ``alternative``
         for the others, or ``displaced`` if the record got a new ID after an ID
-        collision
+        collision, or ``undone`` if a concurrent change forbids the value
     """
 
     kind: str
@@ -75,6 +86,25 @@ def open_conflicts(records: RecordReader) -> Iterator[ConflictValue]:
         for record in records.list(kind):
             if index_terms.deletion_time(record) is None:
                 yield from values_of(record)
+
+
+def undone_changes(records: SiteRecords) -> Iterator[ConflictValue]:
+    """Yield the changes of this edge site that concurrent changes forbid."""
+    for entry in records.quarantine.pending():
+        if entry.kind != UNDONE or entry.value is None:
+            continue
+        undone = codec.decode(entry.value)
+        for field, siblings in undone.fields.items():
+            for dot, value in siblings.items():
+                yield ConflictValue(
+                    undone.kind,
+                    undone.id,
+                    PROPERTIES.name(field),
+                    incarnation_site(dot[0]),
+                    visible_content(value.data),
+                    clock.milliseconds(value.hlc),
+                    'undone',
+                )
 
 
 def find(records: RecordReader, kind: str, id: str) -> Record:

@@ -275,7 +275,8 @@ class _ImageSummarizer:
     def __init__(self, records: RecordReader, configured_sites: Iterable[str]):
         self._records = records
         self.sites = replica_status.members(records, configured_sites)
-        self._retired = membership.retired_sites(records.list('site'))
+        self._site_records = list(records.list('site'))
+        self._retired = membership.retired_sites(self._site_records)
 
     def summarize_all(self) -> Iterator[ImageSummary]:
         """Yield the replication summary of every image that has data."""
@@ -333,7 +334,9 @@ class _ImageSummarizer:
             image_info.image,
             image_info.name,
             image_info.size,
-            image_info.home,
+            decisions.current_home(image_info.home, self._site_records)
+            if image_info.home in self._retired
+            else image_info.home,
             name or policy.DEFAULT_POLICY,
             tuple(sorted(complete_at)),
             tuple(

@@ -208,23 +208,24 @@ def cancel(
     """
     cancelled: list[tuple[str, str]] = []
 
-    def change(present: Record | None) -> dict[str, Any] | None:
-        matching_sites = [
+    def matching(placement: Record | None) -> list[str]:
+        # Only an operator who names the image undoes the request of a drain.
+        return sorted(
             site
-            for site in decisions.prefetch_requests(present)
-            if sites is None or site in sites
-        ]
+            for site, request in decisions.prefetch_requests(placement).items()
+            if (sites is None or site in sites)
+            and (images is not None or not request.drained)
+        )
+
+    def change(present: Record | None) -> dict[str, Any] | None:
         return {
-            PREFETCHES.field(site): REMOVED for site in matching_sites
+            PREFETCHES.field(s): REMOVED for s in matching(present)
         } or None
 
-    for image, requests in list(list_requests(records, images)):
-        matching_sites = [
-            site for site in requests if sites is None or site in sites
-        ]
-        if matching_sites:
-            records.update('placement', image, change)
-            cancelled += ((image, site) for site in sorted(matching_sites))
+    for record in list(_placement_records(records, images)):
+        if matching_sites := matching(record):
+            records.update('placement', record.id, change)
+            cancelled += ((record.id, site) for site in matching_sites)
     return cancelled
 
 
@@ -233,15 +234,20 @@ def list_requests(
 ) -> Iterator[tuple[str, Mapping[str, PrefetchRequest]]]:
     """Yield (image ID, site -> request) for each image with prefetch requests.
 
+    The permanent requests of drains are not included.
+
     :param images: image IDs to consider; None for all images
     """
-    placement_records = (
-        records.list('placement')
-        if images is None
-        else records.states([f'placement/{image}' for image in images])
-    )
-    for record in placement_records:
-        if isinstance(record, Record):
-            requests = decisions.prefetch_requests(record)
-            if requests:
-                yield record.id, requests
+    for record in _placement_records(records, images):
+        requests = decisions.prefetch_requests(record).items()
+        if listed := {site: r for site, r in requests if not r.drained}:
+            yield record.id, listed
+
+
+def _placement_records(
+    records: RecordReader, images: Iterable[str] | None
+) -> Iterable[Record]:
+    if images is None:
+        return records.list('placement')
+    states = records.states([f'placement/{image}' for image in images])
+    return (state for state in states if isinstance(state, Record))

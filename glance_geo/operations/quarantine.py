@@ -25,6 +25,7 @@ from glance_geo.core.records.quarantine import (
     PRUNED,
     REFUSED,
     UNAUTHORIZED,
+    UNDONE,
     QuarantineEntry,
 )
 from glance_geo.core.records.record import Record, Unreadable
@@ -253,6 +254,6 @@ def suggest_action(entry: QuarantineEntry) -> str:
         return 'check whether the peer is compromised, then discard'
     if entry.kind == REFUSED:
         return 'discard, to ignore it from now on'
-    if entry.kind == PRUNED:
+    if entry.kind in (PRUNED, UNDONE):
         return 'show, set the needed values again, then discard'
     return 'restore, or discard' if values_of(entry) else 'discard'

@@ -66,7 +66,7 @@ def _require_trashed(
             f'image {image} is not in the trash; "glance-geo trash list" '
             'shows the images that can be restored'
         )
-    home = authority.home_of(record)
+    home = authority.origin_of(record)
     if not may_manage(records, home):
         raise errors.ConfigurationInvalid(
             f'the edge site {records.site} cannot restore or purge image '
@@ -93,7 +93,7 @@ def list_images(records: RecordStore) -> Iterator[TrashedImage]:
                     - records.trash_since_us
                 )
                 / 1e6,
-                authority.home_of(record),
+                authority.origin_of(record),
                 receipt.site,
                 stored_bytes(records, record, sites),
             )

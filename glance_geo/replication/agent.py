@@ -247,7 +247,7 @@ class Agent:
             return messages.Empty()
 
         def widen(request: messages.PlacementRequest) -> messages.Empty:
-            home.forward(self._records, self.peers, self.site, request)
+            home.forward(self._records, self.peers, request)
             return messages.Empty()
 
         return LocalServer(
@@ -288,7 +288,9 @@ class Agent:
         :raises PeerRefused: the home site has already started an upload or
             import
         """
-        home.claim(self._records, self.peers, self.site, image_id)
+        home.claim(
+            self.runtime.clock, self._records, self.peers, self.site, image_id
+        )
 
     # -- start and stop ---------------------------------------------------
     def start(

@@ -4,6 +4,7 @@
 from collections.abc import Mapping
 from typing import Any
 
+from glance_geo.core.decisions import current_home
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import policy
 from glance_geo.core.records.image_fields import present_properties
@@ -116,7 +117,9 @@ def _document(call: Call, image: Image) -> Document:
     }
     return {
         'image': image.id,
-        'home': image_info.home,
+        'home': current_home(
+            image_info.home, [*call.site.records.list('site')]
+        ),
         'placement': _typed(image.document),
         'effective': _typed(effective),
         'required_at': [

@@ -85,7 +85,7 @@ def test_p10_a_stolen_site_is_contained_and_reverted(lab, disk):
 
     golden = create(core, visibility='public', protected=True)
     secret = create(core, geo_policy='local', geo_zones=CORE)
-    ordinary = [create(core), create(edge, protected=True), create(thief)]
+    ordinary = [create(core), create(edge), create(thief)]
     for image in ordinary:
         assert core.read(image).content == contents[image]
     before = metadata(core)
@@ -116,7 +116,7 @@ def test_p10_a_stolen_site_is_contained_and_reverted(lab, disk):
 
     # These changes are allowed. One deletion claims to be from 1970.
     for image in ordinary:
-        thief.set(image, protected=False, name='evil', os='evil', tags=[])
+        thief.set(image, name='evil', os='evil', tags=[])
     disk.update('image', ordinary[0], lambda _: {'deletion': DELETION})
     for image in ordinary[1:]:
         assert thief.delete(image).status_code == 204

@@ -138,7 +138,7 @@ class Site:
         return membership.members(self._log, self._world.names)
 
     def claim_home(self, image: str) -> None:
-        home.claim(self._log, self._peers, self.site, image)
+        home.claim(SystemClock(), self._log, self._peers, self.site, image)
 
     def catch_up(self, has_arrived) -> None:
         pass  # Only the steps of a history replicate records.

@@ -16,7 +16,7 @@ from glance_geo.core.records import (
     record,
     versions,
 )
-from glance_geo.core.records.quarantine import DROPPED, UNAUTHORIZED
+from glance_geo.core.records.quarantine import UNAUTHORIZED
 from glance_geo.core.records.record import REMOVED, REVOKED, Creation, Record
 from glance_geo.core.roles import Role
 from glance_geo.operations import metadefs
@@ -88,7 +88,7 @@ def assert_rejected(cloud, id, changes, kind='image'):
         *((STOLEN, changes) for changes in REPLACEMENTS),
     ],
 )
-def test_p10_data_is_immutable_and_access_belongs_to_the_home(
+def test_p10_data_is_immutable_and_access_belongs_to_the_origin(
     cloud, site, changes
 ):
     assert_rejected(cloud, cloud.create(site, RESTRICTED), changes)
@@ -104,8 +104,9 @@ def test_p10_data_is_immutable_and_access_belongs_to_the_home(
         {'a field of a later release': 1},
     ],
 )
-def test_p10_a_protected_image_of_a_core_site_is_read_only(cloud, changes):
-    image = cloud.create('lille', {'protected': True})
+def test_p10_a_protected_image_is_read_only_even_at_its_home(cloud, changes):
+    origin = 'rennes' if 'protected' in changes else 'lille'
+    image = cloud.create(origin, {'protected': True, 'home': STOLEN})
     cloud.sync()
     cloud.write('paris', image, {'name': 'signed by another core site'})
     assert_rejected(cloud, image, changes)
@@ -126,6 +127,18 @@ def test_p10_only_core_sites_administer(cloud, site, changes):
     # A site may withdraw its own description unless a core site signed it.
     cloud.write('paris', site, {}, 'site')
     assert_rejected(cloud, site, changes, 'site')
+
+
+@pytest.mark.parametrize(
+    'changes', [*REPLACEMENTS[:7], {'home': 'rennes'}, *OWNERS_CHANGES[1:]]
+)
+def test_p10_accepting_an_upload_gives_no_rights(cloud, changes):
+    image = cloud.create('paris', QUEUED | RESTRICTED | {'home': STOLEN})
+    cloud.sync()
+    upload = {'data': data('a'), 'loc:1': location('geo://original')}
+    cloud.write(STOLEN, image, upload)
+    assert_rejected(cloud, image, changes)
+    assert cloud.values('paris', image)['data'] == data('a')
 
 
 def test_p10_an_edge_neither_revokes_nor_invents_a_site(cloud):
@@ -198,7 +211,7 @@ def test_p10_an_edge_adds_nothing_that_a_revert_cannot_remove(cloud, site):
     assert not cloud['paris'].get('image', image).extra
 
 
-def test_p10_an_edge_home_cannot_add_or_remove_files_of_other_sites(cloud):
+def test_p10_an_edge_origin_cannot_add_or_remove_files_of_other_sites(cloud):
     image, thief = cloud.create(STOLEN), Thief(cloud)
     cloud.sync()
     cloud.write('lille', image, {'loc:2': location('file:///a', 'lille')})
@@ -259,53 +272,40 @@ def test_p10_a_signature_is_valid_for_one_image_only(cloud):
     assert 'modified after' in cloud.quarantined('rennes')[0].reason
 
 
-def test_p10_a_former_home_cannot_reclaim_an_image(cloud):
-    image, thief = cloud.create(STOLEN, QUEUED), Thief(cloud)
-    old = cloud.signed(STOLEN, image)
+@pytest.mark.parametrize('origin', ['paris', STOLEN])
+def test_p10_a_former_home_cannot_reclaim_an_image(cloud, origin):
+    image = cloud.create(origin, QUEUED | {'home': STOLEN})
+    cloud.sync()
+    old, thief = cloud.signed(STOLEN, image), Thief(cloud)
     cloud.write(STOLEN, image, {'home': 'rennes'})
-    cloud.send(STOLEN, 'rennes')
+    cloud.sync('paris', 'rennes', STOLEN)
     cloud.write('rennes', image, {'data': data('a')})
     cloud.sync('paris', 'rennes')
-    thief.send(thief.signed(thief.changed(old, {'data': data('b')}), True))
-    # This site knew nothing of the handover, so a core site must correct it.
+    thief.send(thief.signed(thief.changed(old, {'data': data('b')})))
+    # This site knows nothing of the handover yet.
     assert cloud.values('nantes', image)['data'] == data('b')
     cloud.converge(*HONEST)
     assert cloud.values('nantes', image)['data'] == data('a')
-    assert cloud.values('nantes', image)['home'] == 'rennes'
 
 
-def test_p10_a_former_home_cannot_withdraw_its_signature(cloud):
-    image, thief = cloud.create(STOLEN, {'home': 'rennes'}), Thief(cloud)
+def test_p10_an_origin_cannot_withdraw_its_upload(cloud):
+    image, thief = cloud.create(STOLEN), Thief(cloud)
+    stripped = thief.changed(cloud.signed(STOLEN, image), {'data': REMOVED})
     cloud.sync()
-    stripped = cloud.write('rennes', image, {'name': 'first'}).copy()
-    cloud.write('rennes', image, {'name': 'second'})
-    cloud.sync()
-    del stripped.fields['data']
-    proofs = [
-        *thief.signed(stripped.content, for_home=True).versions,
-        cloud.signed('rennes', image).versions[-1],
-    ]
-    thief.send(versions.derive(stripped, proofs).record)
+    thief.send(thief.signed(stripped.content))
     assert all(cloud.values(s, image)['data'] == data('a') for s in HONEST)
 
 
-def test_p10_a_relay_cannot_drop_a_handover(cloud):
-    image = cloud.create('rennes', QUEUED)
+def test_p10_a_relay_cannot_present_half_of_a_change(cloud):
+    image = cloud.create('paris')
     cloud.sync()
-    (first,) = cloud.signed('rennes', image).versions
-    cloud.write('rennes', image, {'home': 'nantes'})
-    cloud.send('rennes', 'nantes')
-    cloud.write('nantes', image, {'data': data('a')})
-    cloud.send('nantes', 'rennes')
     cloud.write('rennes', image, {'name': 'renamed'})
-    genuine = cloud.signed('rennes', image)
-    _handover, *later = genuine.versions
-    Thief(cloud).send(
-        versions.derive(genuine, [first, *later]).record, 'paris'
-    )
-    cloud.converge(*HONEST)
-    values = cloud.values('paris', image)
-    assert (values['home'], values['data']) == ('nantes', data('a'))
+    cloud.send('rennes', 'nantes')
+    cloud.write('nantes', image, {'owner': 'ops'})
+    genuine = cloud.signed('nantes', image)
+    half = [v for v in genuine.versions if v.signer.site != 'rennes']
+    Thief(cloud).send(versions.derive(genuine, half).record, 'paris')
+    assert cloud.values('paris', image)['name'] == 'debian'
 
 
 def test_p10_a_demoted_site_cannot_use_its_core_key(cloud):
@@ -353,7 +353,7 @@ def test_p10_a_site_cannot_make_its_retirement_too_large(cloud):
 
 # -- honest sites -------------------------------------------------------------
 def test_p3_edge_sites_relay_writes_without_a_core_site(cloud):
-    images = cloud.create('paris'), cloud.create('nantes', {'protected': True})
+    images = cloud.create('paris'), cloud.create('nantes')
     cloud.sync()
     for image in images:
         cloud.write('rennes', image, {'name': 'x', 'tag:stable': REMOVED})
@@ -420,16 +420,6 @@ def test_definition_files_are_loaded_at_a_core_site(cloud):
     cloud.sync()
     cloud.write('rennes', 'A', {'owner': 'ops'}, 'namespace')
     cloud.converge()
-
-
-def test_p4_an_edit_concurrent_with_protection_is_dropped_and_kept(cloud):
-    image = cloud.create('paris')
-    cloud.sync()
-    cloud.write('rennes', image, {'name': 'too late'})
-    cloud.write('paris', image, {'protected': True})
-    cloud.converge()
-    assert cloud.values('rennes', image)['name'] == 'debian'
-    assert [entry.kind for entry in cloud.quarantined('rennes')] == [DROPPED]
 
 
 @pytest.mark.parametrize('second', ['nantes', 'paris'])

@@ -123,7 +123,9 @@ def test_p10_an_alias_of_a_restored_image_or_a_file_is_rejected(cloud):
     paris, _, thief = cloud
     create_alias(paris, bytes(32), id=RESTORED)
     create_alias(thief, bytes(32))
-    with pytest.raises(errors.RecordUnauthorized, match='only the home'):
+    with pytest.raises(
+        errors.RecordUnauthorized, match='only the site that created'
+    ):
         send(thief, paris, image=ALIAS)
     file = uploads.fields('thief', ALIAS, bytes(32), 1)['loc:1']
     file['url'] = f'file:///var/lib/glance/images/{IMAGE}'
@@ -146,13 +148,15 @@ def test_p10_an_early_countersigned_alias_grants_nothing(cloud):
     assert not can_get(thief, shop, IMAGE, root)
 
 
-def test_only_the_home_among_edge_sites_restores_an_image(cloud):
+def test_only_the_origin_among_edge_sites_restores_an_image(cloud):
     paris, shop, other = cloud
     del other.records._signatures.check_write
     root = create(shop, geo_policy='local')
     uploads.delete(shop.records, IMAGE)
     send(shop, paris, other)
-    with pytest.raises(errors.WriteForbidden, match='only the home'):
+    with pytest.raises(
+        errors.WriteForbidden, match='only the site that created'
+    ):
         create_alias(other, root)
     create_alias(shop, root)
     send(shop, paris, image=ALIAS)

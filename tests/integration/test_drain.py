@@ -34,17 +34,17 @@ def test_p8_unique_replicas_are_handed_off_before_a_site_leaves(cloud):
     assert paris.run('site', 'drain') == result
     (target,) = holders(others, image)
     assert leases(target) == 1
-    assert target.run('image', 'list')[0]['home'] == target.site
     assert paris.run('site', 'leave')['retired_by'] in ('rennes', 'nantes')
     cloud.wait_for(lambda: all(n.status().retired == ['paris'] for n in cloud))
     with pytest.raises(CommandFailed, match='was retired at site'):
         paris.run('site', 'leave')
     cloud.remove(paris)
+    assert target.run('image', 'list')[0]['home'] == 'nantes'
     assert all(node.images.download(image) == DATA for node in others)
 
 
 def test_p9_a_slow_handoff_is_not_reported_as_damage(cloud, caplog):
-    """The new home site lacks data that it never had."""
+    """The receiving site lacks data that it never had."""
     paris, *others = cloud
     for node in others:
         node.reload(transfer_rate='20K')

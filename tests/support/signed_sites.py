@@ -136,7 +136,8 @@ class SignedStores(dict):
             {stored.key: stored for stored in self[name].everything()}
             for name in names or self
         )
-        assert all(other == first for other in others)
+        for other in others:
+            assert other == first
 
     def quarantined(self, site):
         return list(self[site].quarantine.pending())

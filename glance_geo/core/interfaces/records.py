@@ -591,7 +591,12 @@ class SiteRecords(RecordWriter, Protocol):
         """Return a stored record in the form that other sites accept."""
 
     def is_locked(self, record: Record) -> bool:
-        """Return True if an image is read-only at edge sites."""
+        """Return True if an image is read-only at edge sites that did not
+        create it.
+        """
+
+    def may_upload(self, record: Record) -> bool:
+        """Return True if other sites will accept an upload by this home."""
 
     @property
     def replication(self) -> RecordReplication:

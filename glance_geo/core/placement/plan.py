@@ -29,18 +29,23 @@ class Coordination:
     """Decides which images the local site makes the placement decisions for.
 
     :ivar unreachable: the members that the local site cannot reach
+    :ivar successor: the core site that takes the place of a retired home site
     """
 
     local_site: str
     members: frozenset[str]
     unreachable: frozenset[str] = frozenset()
+    successor: str | None = None
+
+    def _current(self, home: str | None) -> str | None:
+        return home if home is None or home in self.members else self.successor
 
     def coordinates(self, image: str, home: str | None) -> bool:
         """Return True if the local site is an image's home site, or the
         substitute for its unreachable or retired home site.
         """
         return self.local_site == coordinator_site(
-            image, home, self.members, self.unreachable
+            image, self._current(home), self.members, self.unreachable
         )
 
     def is_regular_coordinator(self, image: str, home: str | None) -> bool:
@@ -48,7 +53,7 @@ class Coordination:
         sites are reachable.
         """
         return self.local_site == coordinator_site(
-            image, home, self.members, ()
+            image, self._current(home), self.members, ()
         )
 
     def is_next_coordinator(self, image: str, home: str) -> bool:

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Prefetch requests, which replicate an image to a site before it is read.
 
-Operators create the requests. They are stored in the image's placement record,
-in one field per site, so that concurrent requests for different sites merge
-without a conflict. A request applies until it is removed from the record.
+Operators and drains create the requests. They are stored in the image's
+placement record, in one field per site, so that concurrent requests for
+different sites merge without a conflict. A request applies until it is removed
+from the record.
 """
 
 import dataclasses
@@ -13,6 +14,7 @@ from typing import Any
 from glance_geo.core import units
 from glance_geo.core.placement.policy import Decision
 
+_NEVER_US = 253_370_764_800 * 1_000_000  # the year 9999
 _SLACK_US = 3600 * 1_000_000
 # Longer estimates are capped, so that the result is still a valid date.
 _MAX_ESTIMATE_SECONDS = 10 * 365 * 86_400
@@ -26,16 +28,26 @@ class PrefetchRequest:
 
     :ivar until: time until which the site must keep the replica
     :ivar by: deadline for the download, or None for as soon as possible
+    :ivar drained: the site whose drain made the request, which then never
+        expires
     """
 
     until: int
     by: int | None = None
+    drained: str | None = None
+
+    @classmethod
+    def for_drain(cls, site: str) -> 'PrefetchRequest':
+        """Return the request with which a site hands over a replica."""
+        return cls(_NEVER_US, drained=site)
 
     @property
     def reason(self) -> str:
         """One sentence that explains to an operator why the site stores the
         image.
         """
+        if self.drained:
+            return 'taken over from a drained site'
         due = f' by {units.moment(self.by)}' if self.by is not None else ''
         return f'prefetch: requested{due}, and kept until ' + units.moment(
             self.until
@@ -51,9 +63,10 @@ class PrefetchRequest:
 
         :param previous: the stored request, or None if there is none
         """
+        if previous is None or previous.drained:
+            return previous is None
         return (
-            previous is None
-            or self.by != previous.by
+            self.by != previous.by
             or abs(self.until - previous.until) > _SLACK_US
         )
 
@@ -62,14 +75,17 @@ def from_document(document: Mapping[str, Any]) -> PrefetchRequest:
     """Build a prefetch request from the value of its field in a placement
     record.
     """
-    return PrefetchRequest(document['until'], document.get('by'))
+    return PrefetchRequest(
+        document['until'], document.get('by'), document.get('drained')
+    )
 
 
 def to_document(request: PrefetchRequest) -> dict[str, Any]:
     """Convert a prefetch request to the dictionary that a placement record
     stores.
     """
-    return dataclasses.asdict(request)
+    drained = {'drained': request.drained} if request.drained else {}
+    return {'until': request.until, 'by': request.by, **drained}
 
 
 def estimate_completion_times(

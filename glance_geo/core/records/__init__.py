@@ -26,5 +26,6 @@ merged.
 - ``trash``: decides which sites keep the data of a deleted image
 - ``authority``: the changes that an edge site may make
 - ``access``: whether a change of placement allows more sites
+- ``uploads``: keeps the first upload of an image, and saves a second one
 - ``versions``: computes a record from its signed versions
 """

@@ -1,50 +1,43 @@
 # SPDX-License-Identifier: Apache-2.0
 """The changes that an edge site may make to a record (P10).
 
-A core site may change everything. The functions here return the reason why an
-edge site may not make a change, or None if it may. An edge site applies them
-to its own writes, to give its users an error. Every receiver applies them
-again (``core.records.versions``), so all sites must use the same rules.
+A core site may change everything. An edge site has an owner's rights only over
+the records that it created. Being an image's home site lets it make the upload
+and nothing else.
+
+An edge site applies these rules to its own writes, to give its users an error.
+Every receiver applies them again (``core.records.versions``), so all sites
+must use the same rules.
 """
 
-import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any
 
 from glance_geo.core.records import (
     access,
     collisions,
+    fields,
     image_fields,
     replica_index,
+    uploads,
 )
-from glance_geo.core.records.families import LOCATIONS, SITE_PROPERTIES
-from glance_geo.core.records.record import Record, Sibling
+from glance_geo.core.records.families import LOCATIONS
+from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolve, resolved_values
-from glance_geo.core.records.site_properties import site_of_field
 from glance_geo.core.roles import Role
-from glance_geo.core.topology import incarnation_site
 
 PURGED = 'purged'
 """Field of a deleted image that a core site has removed from the trash."""
 REQUESTED_BY = 'requested_by'
-"""Field of an image: the site on whose request the home made the write that
-set this field."""
+"""Field of an image: the site on whose request another site made the write
+that set this field."""
 
 _ADMINISTRATIVE_FIELDS = ('retired', 'invited', 'zone', 'role')
-_HOME_FIELDS = ('data', 'home', PURGED, REQUESTED_BY)
-_CONTENT_SCHEMES = ('geo', 'ipfs')
-_SCHEME = re.compile(r'([a-z][a-z0-9+.-]*):')
 
 
-def home_of(record: Record) -> str | None:
-    """Return the site that may sign for the whole of a record.
-
-    :returns: an image's home, a namespace's creator, or None for other kinds
-    """
-    if record.creation is None:
-        return None
-    homes = record.fields.get('home') if record.kind == 'image' else None
-    return (resolve('home', homes) if homes else None) or record.creation.site
+def origin_of(record: Record) -> str | None:
+    """Return the site that created an image or a namespace, otherwise None."""
+    return record.creation.site if record.creation else None
 
 
 def is_protected(record: Record) -> bool:
@@ -53,8 +46,46 @@ def is_protected(record: Record) -> bool:
     return bool(flags and resolve('protected', flags))
 
 
+def is_site_local(record: Record, name: str) -> bool:
+    """Return True if a field of an image describes the state of one site."""
+    return record.kind == 'image' and any(
+        fields.exclusive_writer(record, name, value.data)
+        for value in record.fields.get(name, {}).values()
+    )
+
+
+def may_upload(base: Record, site: str) -> bool:
+    """Return True if a site is the home of an image that has no data yet."""
+    homes = base.fields.get('home', {}).values()
+    return any(home.data == site for home in homes) and (
+        not uploads.is_complete(base)
+    )
+
+
+def widens(before: Record, after: Record) -> bool:
+    """Return True if a change may allow more sites to store an image."""
+    return (
+        before.kind == 'image'
+        and any(
+            before.fields.get(n) != after.fields.get(n) for n in access.FIELDS
+        )
+        and not access.is_narrowing(
+            resolved_values(before), resolved_values(after)
+        )
+    )
+
+
+def restricts(before: Record, after: Record) -> bool:
+    """Return True if a change takes a right away from some edge site."""
+    return (
+        is_protected(after) > is_protected(before)
+        or widens(after, before)
+        or after.fields.get('home') != before.fields.get('home')
+    )
+
+
 def record_denial(record: Record, site: str) -> str | None:
-    """Check that an edge site may write to a record at all."""
+    """Return why an edge site may not write to a record at all, or None."""
     if record.kind == 'site':
         subject = record.id
     elif record.kind == 'holding':
@@ -66,83 +97,109 @@ def record_denial(record: Record, site: str) -> str | None:
     return 'only a core site can change the records of another site'
 
 
-def field_denial(
+def denials(
+    base: Record,
     before: Record,
+    after: Record,
     site: str,
-    name: str,
-    added: Iterable[Sibling],
-    is_locked: bool,
-) -> str | None:
-    """Check a change to one field by an edge site that is not the home.
+    names: Collection[str],
+) -> dict[str, str]:
+    """Judge a change by an edge site.
 
-    :param added: the new values; empty if the site only removes values
-    :param is_locked: the image is protected, and its home is a core site
+    :param base: the state that determines the site's rights
+    :param before, after: the record without and with the change
+    :param names: the fields to judge
+    :returns: by field name, why the site may not change that field
     """
-    if before.kind == 'site':
+    reasons = {
+        name: reason
+        for name in names
+        if (reason := _field_denial(base, after, site, name))
+    }
+    if base.kind != 'image':
+        return reasons
+    # Fields that are harmless alone can do harm together.
+    after = after.with_fields({n: before.fields.get(n, {}) for n in reasons})
+    if uploads.replaces_data(before, after):
+        reasons |= dict.fromkeys(
+            filter(uploads.is_upload_field, names),
+            'the image is active, so only a core site can replace its data or '
+            'remove its geo or IPFS location',
+        )
+    if site != origin_of(base) and widens(base, after):
+        reasons |= dict.fromkeys(
+            access.FIELDS.intersection(names),
+            f'{_owners(base)} can allow more sites to store the image',
+        )
+    return reasons
+
+
+def _owners(record: Record) -> str:
+    return f'only its origin {origin_of(record)} or a core site'
+
+
+def _field_denial(
+    base: Record, after: Record, site: str, name: str
+) -> str | None:
+    old, new = (state.fields.get(name, {}) for state in (base, after))
+    if base.kind == 'site':
+        added = (value.data for dot, value in new.items() if dot not in old)
         return _site_field_denial(name, added)
-    if before.kind != 'image':
+    if base.kind != 'image':
         return None
-    if SITE_PROPERTIES.has(name):
-        is_allowed = site_of_field(name) == site
-    elif LOCATIONS.has(name):
-        is_allowed = all(
-            value.data['site'] == site
-            and _scheme(value.data) not in (None, *image_fields.GLOBAL_SCHEMES)
-            for value in (*before.fields.get(name, {}).values(), *added)
-        )
-    elif is_locked:
-        return (
-            'the image is protected and its home is the core site '
-            f'{home_of(before)}, so only a core site can change it'
-        )
-    else:
-        is_allowed = name not in _HOME_FIELDS
-    if is_allowed:
+    values = [value.data for value in (*old.values(), *new.values())]
+    is_origin = site == origin_of(base)
+    if name == PURGED:
+        return 'only a core site can purge an image at other sites'
+    if is_site_local(base, name) or is_site_local(after, name):
+        # The origin collects the tombstones of all fields.
+        if all(_belongs_to(site, base, name, value) for value in values) or (
+            is_origin and all(value['removed'] for value in values)
+        ):
+            return None
+        return 'only a site itself can change its site-local locations'
+    if is_origin:
         return None
-    return (
-        f'only the home site {home_of(before)} or a core site can change the '
-        "image's data, locations or home"
-    )
-
-
-def _site_field_denial(name: str, added: Iterable[Sibling]) -> str | None:
-    if name in _ADMINISTRATIVE_FIELDS:
-        return 'only a core site can change the membership or zone of a site'
-    if name == 'site' and any(
-        value.data.get('zone') or value.data.get('role') == Role.CORE
-        for value in added
-        if value.data
+    is_uploading = may_upload(base, site)
+    if is_uploading and (name == 'home' or uploads.is_upload_field(name)):
+        return None
+    if is_protected(base):
+        return f'the image is protected, so {_owners(base)} can change it'
+    if name in ('home', REQUESTED_BY) or (
+        uploads.is_upload_field(name)
+        and not _completes_upload(base, site, name, values)
     ):
-        return 'an edge site cannot choose its own role or zone'
+        return f"{_owners(base)} can change the image's data or home site"
     return None
 
 
-def widening_denial(before: Record, after: Record) -> str | None:
-    """Check a change of placement by an edge site that is not the home."""
-    if before.kind != 'image' or access.is_narrowing(
-        resolved_values(before), resolved_values(after)
+def _belongs_to(site: str, record: Record, name: str, value: Any) -> bool:
+    return fields.exclusive_writer(record, name, value) == site and (
+        not LOCATIONS.has(name)
+        or uploads.scheme_of(value) not in (None, *image_fields.GLOBAL_SCHEMES)
+    )
+
+
+def _completes_upload(
+    base: Record, site: str, name: str, values: Iterable[Mapping[str, Any]]
+) -> bool:
+    """Glance can add the hash, or a second store, after the activation."""
+    return uploads.is_uploader(base, site) and (
+        name == 'data'
+        or all(uploads.scheme_of(v) in uploads.CONTENT_SCHEMES for v in values)
+    )
+
+
+def _site_field_denial(name: str, added: Iterable[Any]) -> str | None:
+    if name in _ADMINISTRATIVE_FIELDS:
+        return 'only a core site can change the membership or zone of a site'
+    if name == 'site' and any(
+        value.get('zone') or value.get('role') == Role.CORE
+        for value in added
+        if value
     ):
-        return None
-    return (
-        f'only the home site {home_of(before)} or a core site can allow more '
-        'sites to store the image'
-    )
-
-
-def home_denial(before: Record, after: Record) -> str | None:
-    """Check a change by the edge site that is the record's home."""
-    if after.fields.get(PURGED) != before.fields.get(PURGED):
-        return 'only a core site can purge an image at other sites'
-    if before.kind != 'image':
-        return None
-    if _removes_foreign_location(before, after):
-        return 'only a site itself can remove its site-local locations'
-    if not _replaces_data(resolved_values(before), resolved_values(after)):
-        return None
-    return (
-        'the image is active, so only a core site can replace its data or '
-        'remove its geo or IPFS location'
-    )
+        return 'an edge site cannot choose its own role or zone'
+    return None
 
 
 def header_denial(before: Record, after: Record) -> str | None:
@@ -161,56 +218,3 @@ def initial_entries(record: Record) -> dict[str, Any]:
     if record.kind == 'namespace':  # Image IDs are never reused.
         names.add(collisions.REPLACES)
     return {name: record.extra[name] for name in names & record.extra.keys()}
-
-
-def _removes_foreign_location(before: Record, after: Record) -> bool:
-    """Return True if a site-local location is gone although its site has made
-    no write.
-    """
-    writers = {home_of(before)} | {
-        incarnation_site(name)
-        for name, _ in after.context.items() - before.context.items()
-    }
-    return any(
-        value.data['site'] not in (None, *writers)
-        and not value.data['removed']
-        and dot not in after.fields.get(LOCATIONS.field(name), ())
-        for name, values in LOCATIONS.of(before.fields)
-        for dot, value in values.items()
-    )
-
-
-def _scheme(location: Mapping[str, Any]) -> str | None:
-    match = _SCHEME.match(location['url'])
-    return match[1] if match else None
-
-
-def _content(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the values that identify an image's bytes."""
-    data = values.get('data') or {}
-    hash_value = data.get('os_hash_value')
-    return {
-        'is_active': data.get('status') == 'active',
-        'size': data.get('size'),
-        'checksum': data.get('checksum'),
-        'hash': hash_value and (data.get('os_hash_algo'), hash_value),
-        **{
-            scheme: {
-                (location['url'], location['status'], location['site'])
-                for _, location in LOCATIONS.of(values)
-                if not location['removed']
-                and _scheme(location) in (scheme, None)
-            }
-            for scheme in _CONTENT_SCHEMES
-        },
-    }
-
-
-def _replaces_data(
-    before: Mapping[str, Any], after: Mapping[str, Any]
-) -> bool:
-    # Glance can add the hash, or a second store, after the activation.
-    old, new = _content(before), _content(after)
-    return bool(old['is_active']) and any(
-        value and value != new[name] for name, value in old.items()
-    )

@@ -406,7 +406,9 @@ _PREFIXED: dict[str, dict[str, Check]] = {
             _CONTENT, prefix=_MAYBE_TEXT, properties_target=_MAYBE_TEXT
         ),
     },
-    'placement': {PREFETCHES.prefix: _map({'until': _moment}, by=_time)},
+    'placement': {
+        PREFETCHES.prefix: _map({'until': _moment}, by=_time, drained=is_name)
+    },
 }
 
 

@@ -11,10 +11,12 @@ FROM_PEERS = (REFUSED, UNAUTHORIZED)
 DAMAGED = 'damaged'
 """A local record was unreadable, and a readable copy has replaced it."""
 DROPPED = 'dropped'
-"""A local record was dropped because another site had permanently deleted it,
-or a local change was dropped because a concurrent change forbids it.
+"""A local record was dropped because another site had permanently deleted it.
 """
-
+UNDONE = 'undone'
+"""A concurrent change forbids a change at this edge site. The entry has the
+fields that were undone, and is also listed as a conflict.
+"""
 PRUNED = 'pruned'
 """Values were removed from a record because they made it too large."""
 

@@ -139,10 +139,8 @@ class SignedVersion:
 
     Versions compare by identity. See ``core.records.versions``.
 
-    :ivar for_home: an edge signer claims that it wrote as the record's home;
-        a core signer states that the home is a core site
-    :ivar endorsed: the signer's earlier writes that an authoritative version
-        includes; this version is invalid without such a version
+    :ivar for_home, endorsed: without meaning, but part of the text that
+        release 0.9.0 signed
     """
 
     state: Record
@@ -155,11 +153,6 @@ class SignedVersion:
     def is_core(self) -> bool:
         """Whether a core site signed the version."""
         return self.signer.role is Role.CORE
-
-    @property
-    def is_authoritative(self) -> bool:
-        """Whether a core site or the record's home signed the version."""
-        return self.is_core or self.for_home
 
 
 class Keepers(enum.StrEnum):
@@ -279,6 +272,16 @@ class Record:
             context=dict(self.context),
             fields={name: dict(s) for name, s in self.fields.items()},
             extra=dict(self.extra),
+        )
+
+    def with_fields(self, changed: Mapping[str, Siblings]) -> Record:
+        """Return a shallow copy in which some fields have other values.
+
+        :param changed: by field name; no values remove the field
+        """
+        united = {**self.fields, **changed}
+        return dataclasses.replace(
+            self, fields={name: s for name, s in united.items() if s}
         )
 
 

@@ -110,12 +110,22 @@ class _Merge:
 
     def writers(self, name: str, dot: Dot) -> set[str]:
         """Return the sites that can be responsible for a new value."""
-        sites = {_site(dot)}
-        if dot[0].startswith(NO_SITE):
-            sites = {v.signer.site for v in self._fresh if v.for_home}
+        sites = set() if dot[0].startswith(NO_SITE) else {_site(dot)}
+        # An edge origin can sign a value in the name of another site.
+        value = self._after.fields[name][dot]
+        signers = {
+            version.signer.site: version.is_core
+            for version in self._fresh
+            if version.state.fields.get(name, {}).get(dot) == value
+        }
+        origin = authority.origin_of(self._after)
+        if origin in signers and not (
+            any(signers.values()) or _site(dot) in signers
+        ):
+            sites.add(origin)
         requests = self._after.fields.get(authority.REQUESTED_BY, {})
         # Renumbering after a rollback changes dots, but no clock readings.
-        hlc = self._after.fields[name][dot].hlc
+        hlc = value.hlc
         if name in _REQUESTABLE and self._after.kind == 'image':
             sites.update(v.data for v in requests.values() if v.hlc == hlc)
         if name == 'deletion' and self._after.kind == 'image':

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 from glance_geo.core.placement import defaults, policy
 from glance_geo.core.records import resolution
-from glance_geo.core.records.authority import PURGED, home_of
+from glance_geo.core.records.authority import PURGED, origin_of
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.image_fields import present_properties
 from glance_geo.core.records.record import (
@@ -145,7 +145,7 @@ def _judge(
     deletions = _deletions(after)
     if after.kind != 'image':
         return incarnation_site(min(deletions)[0]), Keepers.NONE
-    home = home_of(before or after) or ''
+    home = origin_of(before or after) or ''
     deleters, is_doubtful = set(), False
     for dot, value in deletions.items():
         site = incarnation_site(dot[0])
@@ -158,7 +158,7 @@ def _judge(
             site = first if sites.is_core(site) else site
         deleters.add(site)
     site = min(deleters, key=lambda name: (name != home, name))
-    if is_doubtful or home != home_of(after):
+    if is_doubtful or home != origin_of(after):
         return site, Keepers.ALL
     if site == home and sites.is_core(home):
         return site, Keepers.NONE
@@ -243,7 +243,7 @@ def is_kept(record: Record, since_us: int, site: str | None = None) -> bool:
         return True
     if receipt.keepers is Keepers.OTHERS:
         return site != receipt.site
-    return site == home_of(record)
+    return site == origin_of(record)
 
 
 def removal_time(record: Record) -> int:

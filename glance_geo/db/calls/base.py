@@ -99,17 +99,17 @@ class DataAPICalls:
     def _forward_placement(
         self, image_id: str, changes: dict[str, Any], denial: Exception
     ) -> None:
-        """Have the image's home site make a change that widens placement."""
+        """Have the site that manages an image widen its placement."""
         reason = str(denial)[0].upper() + str(denial)[1:]
         try:
             self._node_agent.widen_placement(image_id, changes)
         except errors.HomeUnreachable as error:
             raise webob.exc.HTTPConflict(
-                explanation=f'{reason}, and the home site is unreachable. '
-                'Try again later, or use a core site.'
+                explanation=f'{reason}, and the site that manages the '
+                'image is unreachable. Try again later, or use a core site.'
             ) from error
         except errors.PeerRefused as error:
             raise webob.exc.HTTPForbidden(
-                explanation=f'{reason}. The home site accepts such a request '
-                'only from a site that may already store the image.'
+                explanation=f'{reason}. They do so on request only for a '
+                'site that may already store the image.'
             ) from error

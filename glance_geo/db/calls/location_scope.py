@@ -6,13 +6,15 @@ locations in its own stores. Two rules keep a site from removing another site's
 access to an image:
 
 - The last global location stays as long as the image exists.
-- Only the image's home site removes one of several global locations. Otherwise
-  two sites could each remove the location that the other keeps.
+- Only one site, normally the image's home, removes one of several global
+  locations. Otherwise two sites could each remove the location that the other
+  keeps.
 """
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from glance_geo.core import decisions
 from glance_geo.core.placement import defaults, policy
 from glance_geo.core.records import fields, site_properties
 from glance_geo.core.records.families import LOCATIONS
@@ -68,16 +70,6 @@ def _added_by_running_import(
             fields.is_written_by(dot, site) for dot in record.fields[field]
         )
     }
-
-
-def _members(site_records: Iterable[Record]) -> tuple[set[str], set[str]]:
-    """Return the names of the member sites and of the retired sites."""
-    sites = {
-        record.id: bool(resolved_values(record).get('retired'))
-        for record in site_records
-    }
-    retired_sites = {site for site, retired in sites.items() if retired}
-    return sites.keys() - retired_sites, retired_sites
 
 
 def _has_remote_readers(
@@ -153,7 +145,8 @@ def removal_error(
         return None
     if not removed - _added_by_running_import(record, before, site):
         return None
-    members, retired = _members(sites())
+    site_records = list(sites())
+    members = {*decisions.member_zones(site_records)}
     if not _has_remote_readers(after, site, members):
         return None
     if not remaining:
@@ -176,14 +169,12 @@ def removal_error(
             + '. Delete the image instead. To keep it only at its home '
             'site, first set its property geo_policy to local'
         )
-    home = before.get('home')
-    if home in retired:
-        home = min(members, default=site)
-    if home not in (None, site):
+    manager = decisions.managing_site(record, site_records)
+    if manager not in (None, site):
         return (
             f'A location of image {record.id} that all sites use can be '
-            f"removed only at the image's home site, {home}. Otherwise two "
-            'sites could each remove the location that the other keeps. '
-            f'Remove the location at {home}'
+            f'removed only at site {manager}, which manages the image. '
+            'Otherwise two sites could each remove the location that the '
+            f'other keeps. Remove the location at {manager}'
         )
     return None

@@ -139,21 +139,17 @@ class RecordStore(RecordEntries):
     def sign(self, record: Record) -> Record:
         """Return a stored record in the form that other sites accept."""
         record = _with_receipt(record, None)
-        if self._signatures is None:
-            return record
-        signed = self._signatures.sign(record)
-        if authority.home_of(record) != self.site and any(
-            version.for_home and not version.is_core
-            for version in {*signed.versions} - {*record.versions}
-        ):
-            # Store the signature of a handover. Otherwise this site would
-            # also sign its next edit as the home.
-            self.merge(signed)
-        return signed
+        return self._signatures.sign(record) if self._signatures else record
 
     def is_locked(self, record: Record) -> bool:
-        """Return True if an image is read-only at edge sites."""
-        return bool(self._signatures and self._signatures.is_locked(record))
+        """Return True if an image is read-only at edge sites that did not
+        create it.
+        """
+        return bool(self._signatures) and authority.is_protected(record)
+
+    def may_upload(self, record: Record) -> bool:
+        """Return True if other sites will accept an upload by this home."""
+        return not self._signatures or self._signatures.may_upload(record)
 
     def now_us(self) -> int:
         """Return the wall-clock time in microseconds since 1970."""

@@ -6,8 +6,9 @@ the record or merges a peer's copy into it, so glance-api needs no private key.
 ``core.records.versions`` explains the model.
 """
 
+import collections
 import dataclasses
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from glance_geo.core import decisions, errors
@@ -18,12 +19,18 @@ from glance_geo.core.records import (
     codec,
     collisions,
     revert,
+    uploads,
     validation,
     versions,
 )
 from glance_geo.core.records.families import LOCATIONS
-from glance_geo.core.records.quarantine import DROPPED
-from glance_geo.core.records.record import REVOKED, Record, SignedVersion, join
+from glance_geo.core.records.quarantine import UNDONE
+from glance_geo.core.records.record import (
+    REVOKED,
+    Record,
+    SignedVersion,
+    covers,
+)
 from glance_geo.core.roles import Role
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.db.records.entries import UNREADABLE, RecordEntries
@@ -34,6 +41,8 @@ _MAX_EDGE_INCARNATIONS = validation.INCARNATIONS_MAXIMUM * 9 // 10
 _MAX_EDGE_SITE_RECORD_BYTES = 1024 * 1024
 # Above this number, a core site replaces the versions with one of its own.
 _MAX_EDGE_VERSIONS = 2
+# An honest site has concurrent versions only after a restore.
+_MAX_VERSIONS_PER_EDGE = 8
 
 
 def _is_core_signed(record: Record) -> bool:
@@ -77,39 +86,27 @@ class RecordSignatures:
 
         :raises ConfigurationInvalid: the key files are not usable
         """
-        kept = [
-            version
-            for version in record.versions
-            if not (
-                version.is_core
-                and version.signer.site == self._site
-                and self.role is Role.CORE
-                and self.is_revoked(version)
-            )
-        ]
-        if kept and versions.derive(record, kept).record == record:
+        proven = versions.derive(record, record.versions).record
+        if record.versions and proven == record:
             return record
-        endorsed = {}
         if self.role is Role.CORE:
-            for_home = self.is_core_site(authority.home_of(record))
-        else:
-            base = versions.base_of(record, kept)
-            for_home = authority.home_of(base) == self._site
-            if not for_home:
-                endorsed = versions.writes_of(base.context, self._site)
-            if record.is_marker or not (
-                for_home or versions.writes_of(record.context, self._site)
-            ):
-                return record
+            return self.countersign(record)
+        if record.is_marker or not (
+            authority.origin_of(record) == self._site
+            or versions.writes_of(record.context, self._site)
+        ):
+            return record
+        # Send only what the versions prove. Release 0.9.0 had other rules.
+        signed = self.countersign(record)
+        return versions.derive(record, signed.versions).record
+
+    def countersign(self, record: Record) -> Record:
+        """Return a record with this site's signature of its whole state."""
         state = record.content
-        version = SignedVersion(
-            state,
-            for_home,
-            endorsed,
-            *self._keys.sign(codec.signed_text(state, for_home, endorsed)),
-        )
+        proof = self._keys.sign(codec.signed_text(state, False, {}))
+        own = SignedVersion(state, False, {}, *proof)
         return dataclasses.replace(
-            record, versions=tuple(versions.add(kept, version))
+            record, versions=versions.unite(record.versions, [own])
         )
 
     def verify(self, incoming: Record) -> None:
@@ -118,44 +115,24 @@ class RecordSignatures:
         :raises RecordInvalid: a version is malformed, or (RecordUnauthorized)
             the record is unsigned, forged or has a forbidden change
         """
-        if collisions.MOVED_FROM in incoming.extra and not any(
-            version.is_authoritative for version in incoming.versions
-        ):
+        is_owned = any(map(versions.has_owners_rights, incoming.versions))
+        if collisions.MOVED_FROM in incoming.extra and not is_owned:
             # An honest site can be the first to resolve a key collision.
             raise errors.RecordInvalid(
-                'the record was renamed, and its home has not signed it yet'
+                'the record was renamed, and its origin has not signed it yet'
             )
         if not incoming.versions:
             raise errors.RecordUnauthorized('the record is not signed')
-        signatures = {version.signature for version in incoming.versions}
-        if (
-            len(signatures) < len(incoming.versions)
-            or versions.most_versions_of_one_edge(incoming.versions)
-            > versions.MAX_VERSIONS_PER_SITE
-        ):
-            raise errors.RecordUnauthorized('the record has too many versions')
-        for version in incoming.versions:
-            self._keys.verify(
-                codec.signed_text(
-                    version.state, version.for_home, version.endorsed
-                ),
-                version.signer,
-                version.signature,
+        if incoming.creation is not None and not is_owned:
+            raise errors.RecordUnauthorized(
+                'neither its origin nor a core site has signed the record'
             )
-            validation.check_record(version.state)
-            if (
-                not version.is_core
-                and version.signer.site in version.state.context
-            ):
-                raise errors.RecordUnauthorized(
-                    'the record has a write without a valid incarnation'
-                )
-            if version.state.is_marker != incoming.is_marker or (
-                incoming.is_marker and not version.is_core
-            ):
-                raise errors.RecordUnauthorized(
-                    'only a core site can sign a deletion marker'
-                )
+        signatures = {version.signature for version in incoming.versions}
+        if len(signatures) < len(incoming.versions):
+            raise errors.RecordUnauthorized('the record repeats a version')
+        _check_version_count(incoming)
+        for version in incoming.versions:
+            self._verify_version(version, incoming.is_marker)
         derived, denials = versions.derive(incoming, incoming.versions)
         if derived != incoming:
             raise errors.RecordUnauthorized(
@@ -163,13 +140,34 @@ class RecordSignatures:
                 or 'the record has changes that no authorized site has signed'
             )
 
+    def _verify_version(self, version: SignedVersion, is_marker: bool) -> None:
+        state, site = version.state, version.signer.site
+        self._keys.verify(
+            codec.signed_text(state, version.for_home, version.endorsed),
+            version.signer,
+            version.signature,
+        )
+        validation.check_record(state)
+        if state.is_marker != is_marker or (is_marker and not version.is_core):
+            raise errors.RecordUnauthorized(
+                'only a core site can sign a deletion marker'
+            )
+        if version.is_core:
+            return
+        if site in state.context:
+            raise errors.RecordUnauthorized(
+                'the record has a write without a valid incarnation'
+            )
+        if denial := authority.record_denial(state, site):
+            raise errors.RecordUnauthorized(denial)
+
     def check_write(
         self, present: Record | None, after: Record, changes: Mapping[str, Any]
     ) -> None:
         """Check that other sites will accept a local write.
 
         :raises WriteForbidden: this edge site may not make the change;
-            (WideningForbidden) but the image's home site may
+            (WideningForbidden) but the image's origin or a core site may
         """
         if self.role is Role.CORE:
             return
@@ -186,25 +184,41 @@ class RecordSignatures:
             if after.creation is not None:
                 return
             present = Record(after.kind, after.id)
-        is_home = authority.home_of(present) == self._site
+        base = self._with_signed_home(present)
+        denied = authority.denials(base, present, after, self._site, changes)
         denial = (
             authority.record_denial(after, self._site)
             or authority.header_denial(present, after)
-            or (
-                authority.home_denial(present, after)
-                if is_home
-                else self._edit_denial(present, after, changes)
-            )
+            or next(iter(denied.values()), None)
         )
-        error = errors.WriteForbidden
-        if not (denial or is_home or access.FIELDS.isdisjoint(changes)):
-            denial = authority.widening_denial(present, after)
-            error = errors.WideningForbidden
         if denial:
+            is_widening = (
+                denied
+                and access.FIELDS.issuperset(denied)
+                and not authority.is_protected(present)
+            )
+            error = (
+                errors.WideningForbidden
+                if is_widening
+                else errors.WriteForbidden
+            )
             raise error.public(
                 f'cannot change {after.kind} {after.id} at the edge site '
                 f'{self._site}: {denial}'
             )
+
+    def _with_signed_home(self, record: Record) -> Record:
+        """Return a stored record with the home that its owners have signed."""
+        if record.kind != 'image' or authority.origin_of(record) == self._site:
+            return record
+        signed = versions.owners_state(record, record.versions)
+        return record.with_fields({'home': signed.fields.get('home', {})})
+
+    def may_upload(self, record: Record) -> bool:
+        """Return True if other sites will accept this site's upload."""
+        return self.role is Role.CORE or authority.may_upload(
+            self._with_signed_home(record), self._site
+        )
 
     def log_changes(
         self, before: Record | None, after: Record, now_us: int
@@ -217,32 +231,9 @@ class RecordSignatures:
         roles = {v.signer.site: v.is_core for v in by_age}
         for site, change in revert.attribute(before, after).items():
             is_core = roles[site] if site in roles else self.is_core_site(site)
-            # An edge home chooses the value of ``requested_by``.
+            # An edge origin chooses the value of ``requested_by``.
             if not is_core and '/' not in site:
                 self._records.undo_log.append(site, after.key, change, now_us)
-
-    def is_locked(self, record: Record) -> bool:
-        """Return True if an image is read-only at edge sites."""
-        return authority.is_protected(record) and (
-            versions.has_core_home(record.versions)
-            or self.is_core_site(authority.home_of(record))
-        )
-
-    def _edit_denial(
-        self, present: Record, after: Record, changes: Mapping[str, Any]
-    ) -> str | None:
-        is_locked = self.is_locked(present)
-        denials = (
-            authority.field_denial(
-                present,
-                self._site,
-                name,
-                after.fields.get(name, {}).values(),
-                is_locked,
-            )
-            for name in changes
-        )
-        return next(filter(None, denials), None)
 
 
 class SignedMerge:
@@ -275,76 +266,99 @@ class SignedMerge:
             return self._adopt_displaced(local, incoming)
         if local is None:
             return [self._unite(None, incoming)]
-        local = self._signatures.sign(local)
-        self._check_revocation(local, incoming)
+        signed = self._signatures.sign(local)
+        if self._is_core and uploads.content(local) != uploads.content(
+            versions.core_state(signed, signed.versions)
+        ):
+            # Release 0.9.0 did not countersign uploads.
+            signed = self._signatures.countersign(signed)
+        local = dataclasses.replace(local, versions=signed.versions)
+        demoted = self._signed_before_demotion(local, incoming)
+        is_same_record = local.creation == incoming.creation and not (
+            local.is_marker or incoming.is_marker
+        )
+        if demoted and not (is_same_record and self._is_core):
+            raise errors.RecordInvalid(
+                'the record has the revoked core key of the edge site '
+                f"{demoted[0].signer.site}, and needs a core site's signature"
+            )
         if local.creation != incoming.creation:
             return self._collide(local, self._unite(None, incoming))
-        if local.is_marker or incoming.is_marker:
+        if not is_same_record:
             return collisions.reconcile(local, incoming)
-        return [self._unite(local, incoming)]
+        merged = self._unite(local, incoming, demoted)
+        self._report_undone_changes(local, merged)
+        site = self._records.site
+        return [merged, *uploads.displace_lost(local, merged, site)]
 
-    def _check_revocation(self, local: Record, incoming: Record) -> None:
-        """Accept a change under a revoked core key only from another core.
+    def _signed_before_demotion(
+        self, local: Record, incoming: Record
+    ) -> list[SignedVersion]:
+        """Return the new versions that an edge site signed with a core key.
 
-        A site that was demoted to an edge site may have kept such a key.
+        A signature normally outlives the revocation of its key, so that the
+        last writes of a retired site take effect. A demoted site can still
+        connect, however, and may have kept its core key.
         """
-        for version in incoming.versions:
-            site = version.signer.site
-            if (
-                version.is_core
-                and (
-                    incoming.is_marker
-                    or local.creation != incoming.creation
-                    or version in versions.add(local.versions, version)
-                )
-                and self._signatures.is_revoked(version)
-                and (
-                    site == self._sender
-                    or not self._signatures.is_core_site(self._sender)
-                )
-            ):
-                raise errors.RecordInvalid(
-                    f'a revoked key of the core site {site} signed the record'
-                )
+        known = local.versions if local.creation == incoming.creation else ()
+        return [
+            version
+            for version in incoming.versions
+            if version.is_core
+            and (
+                incoming.is_marker
+                or version in versions.unite(known, [version])
+            )
+            and self._signatures.is_revoked(version)
+            and not self._signatures.is_core_site(version.signer.site)
+            and not self._signatures.is_core_site(self._sender)
+        ]
 
-    def _unite(self, local: Record | None, incoming: Record) -> Record:
+    def _unite(
+        self,
+        local: Record | None,
+        incoming: Record,
+        demoted: Sequence[SignedVersion] = (),
+    ) -> Record:
+        """Compute a record from the local and the incoming versions.
+
+        :param demoted: core versions that have only the rights of an edge site
+        """
         if incoming.is_marker:
             return incoming.content
-        admitted, refused = versions.admit(
-            local.versions if local else (), incoming
-        )
-        merged, denials = versions.derive(incoming, admitted)
-        for version, denial in refused:
-            self.refusal = errors.RecordUnauthorized(
-                f'the edge site {version.signer.site} signed a forbidden '
-                f'change: {denial}'
+        edits = [
+            dataclasses.replace(v, signer=v.signer._replace(role=Role.EDGE))
+            for v in demoted
+        ]
+        received = [
+            *edits,
+            *(v for v in incoming.versions if v not in demoted),
+        ]
+        united = versions.unite(local.versions if local else (), received)
+        for version in {*versions.incomplete(united)}.intersection(received):
+            raise errors.RecordUnauthorized(
+                f'the version that site {version.signer.site} signed refers '
+                'to writes that their own site has not signed'
             )
-            if local is None or not self._is_core:
-                raise self.refusal
-            # A site that knew less may have accepted the version. A core
-            # signature that covers its writes removes it there.
-            merged.context = join(merged.context, versions.own_writes(version))
-        if refused or any(
-            version in incoming.versions and not version.is_core
-            for version in admitted
-        ):
+        merged = versions.derive(incoming, united).record
+        if any(v in received and not v.is_core for v in united):
             _check_edge_limits(merged)
             self._check_alias(local, merged)
-        if local is not None:
-            self._report_lost_edits(local, merged, denials)
-        if refused or self._should_countersign(merged):
+        if edits or self._should_countersign(merged):
             self.countersign.add(merged.id)
-        return merged
+        # This site's signature replaces the versions whose role was changed.
+        return self._signatures.countersign(merged) if edits else merged
 
     def _check_alias(self, local: Record | None, merged: Record) -> None:
         """Reject an image in which an edge site lists others' data."""
         known = [v.state for v in merged.versions if v.is_core]
         known += [local] if local else []
         for version in merged.versions:
-            if version.is_core or not version.for_home:
+            if version.is_core:
                 continue
             # Another version may contribute the former ID.
-            state = dataclasses.replace(version.state, extra=merged.extra)
+            state = _own_locations(version)
+            state.extra = merged.extra
             try:
                 denial = decisions.alias_denial(
                     self._records, state, version.signer.site, known
@@ -357,35 +371,37 @@ class SignedMerge:
                 raise errors.RecordUnauthorized(denial)
 
     def _should_countersign(self, merged: Record) -> bool:
-        home = authority.home_of(merged)
-        if not (self._is_core or home == self._records.site):
-            return False
         edge_count = sum(not version.is_core for version in merged.versions)
-        if self._is_core and edge_count > _MAX_EDGE_VERSIONS:
-            return True
-        return versions.needs_countersignature(merged) or (
-            # An edge site has handed a protected image over to this site.
-            self._is_core
-            and home == self._records.site
-            and authority.is_protected(merged)
-            and not versions.has_core_home(merged.versions)
+        return (
+            self._is_core and edge_count > _MAX_EDGE_VERSIONS
+        ) or versions.needs_countersignature(
+            merged, self._records.site, self._is_core
         )
 
-    def _report_lost_edits(
-        self, local: Record, merged: Record, denials: Mapping[str, str]
-    ) -> None:
-        for name, denial in denials.items():
-            lost = local.fields.get(name, {}).keys() - merged.fields.get(
-                name, {}
+    def _report_undone_changes(self, local: Record, merged: Record) -> None:
+        """Keep this edge site's changes that a concurrent change forbids."""
+        site = self._records.site
+        if not any(
+            version.signer.site == site and not version.is_core
+            for version in local.versions
+        ):
+            return
+        denied = authority.denials(
+            merged, merged, local, site, _undone_fields(local, merged, site)
+        )
+        if denied:
+            undone = local.content
+            undone.fields = {
+                name: local.fields[name]
+                for name in denied.keys() & local.fields
+            }
+            self._records.quarantine.add(
+                UNDONE,
+                local.key,
+                f'a change of {", ".join(sorted(denied))} at this site was '
+                f'undone: {min(denied.values())}',
+                codec.encode(undone),
             )
-            if versions.writes_of(dict(lost), self._records.site):
-                self._records.quarantine.add(
-                    DROPPED,
-                    local.key,
-                    f'a change at this site was undone: {denial}',
-                    codec.encode(local.content),
-                )
-                return
 
     def _collide(self, local: Record, incoming: Record) -> list[Record]:
         """Decide between two creations of one key.
@@ -452,7 +468,52 @@ class SignedMerge:
         return versions.reconcile_trusted(local, displaced)
 
 
+def _own_locations(version: SignedVersion) -> Record:
+    """Return the locations that the signer of an edge version answers for."""
+    state = version.state.content
+    state.fields = {
+        name: values
+        for name, values in state.fields.items()
+        if LOCATIONS.has(name)
+        and (
+            versions.has_owners_rights(version)
+            or versions.writes_of(dict([*values]), version.signer.site)
+        )
+    }
+    return state
+
+
+def _undone_fields(local: Record, merged: Record, site: str) -> list[str]:
+    """Return the fields in which a merge has dropped a site's value or
+    restored an overwritten one, although no newer value arrived.
+
+    An undone upload is not included, because it becomes a new image.
+    """
+    undone = []
+    for name in local.fields.keys() | merged.fields.keys():
+        old, new = (
+            state.fields.get(name, {}).keys() for state in (local, merged)
+        )
+        if (
+            name != 'updated_at'
+            and not uploads.is_upload_field(name)
+            and all(covers(local.context, dot) for dot in new)
+            and (new - old or versions.writes_of(dict(old - new), site))
+        ):
+            undone.append(name)
+    return undone
+
+
+def _check_version_count(record: Record) -> None:
+    counts = collections.Counter(
+        v.signer.site for v in record.versions if not v.is_core
+    )
+    if max(counts.values(), default=0) > _MAX_VERSIONS_PER_EDGE:
+        raise errors.RecordUnauthorized('the record has too many versions')
+
+
 def _check_edge_limits(merged: Record) -> None:
+    _check_version_count(merged)
     if (
         len(merged.context) > _MAX_EDGE_INCARNATIONS
         or 2 * codec.version_cost(merged) > codec.MAX_VERSION_COST

@@ -7,7 +7,7 @@ import dataclasses
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
-from glance_geo.core import errors
+from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.records import RecordReader, SiteRecords
 from glance_geo.core.records import replica_index, validation, vectors
@@ -92,9 +92,14 @@ def _find_sole_replicas(
                 and (image_info.locations or image_info.files)
             )
         )
-        elsewhere = not members.isdisjoint(
+        holders = {own.site for own in image_info.site_local}.union(
             replicas.complete_at(image_info.image)
-        ) or any(own.site in members for own in image_info.site_local)
+        )
+        # A replica at a site that may not store the image does not count.
+        elsewhere = any(
+            not decisions.denial(records, image_info, holder)
+            for holder in members & holders
+        )
         if (
             is_at_site
             and not elsewhere

@@ -10,7 +10,7 @@ import itertools
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple, Protocol
 
-from glance_geo.core import errors, health
+from glance_geo.core import decisions, errors, health
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import image_fields
@@ -152,7 +152,9 @@ class PageModel:
         return {
             'name': image_info.name,
             'size': image_info.size,
-            'home': image_info.home,
+            'home': decisions.current_home(
+                image_info.home, [*self._records.sites()]
+            ),
             'policy': image_info.properties.get('geo_policy', 'on-demand'),
             'cells': [
                 {**dict(cell), 'sites': sites} for cell, sites in cells.items()

@@ -607,7 +607,10 @@ class PlacementController(ImageController):
 
     def _coordination(self) -> plan.Coordination:
         return plan.Coordination(
-            self._peers.site, frozenset(self._sites), self._peers_with(False)
+            self._peers.site,
+            frozenset(self._sites),
+            self._peers_with(False),
+            decisions.successor_of(self._sites.values()),
         )
 
     def _cluster_state(self) -> plan.ClusterState:

@@ -7,9 +7,10 @@ decides when the drain is finished: for each local replica, another site must
 have granted a lease, as described in ``replicas.leases``. A draining site
 grants no leases itself.
 
-If no other site stores or requires an image, a nearby site becomes the image's
-home site and therefore pulls it. A drain deletes nothing, so a site still has
-all its data if the drain is cancelled.
+If no other site stores or requires an image, the drain asks a nearby site to
+keep it, with a prefetch request that never expires. The image's record does
+not change, so no site gains a right. A drain deletes nothing, so a site still
+has all its data if the drain is cancelled.
 """
 
 import collections
@@ -27,17 +28,19 @@ from collections.abc import (
     Sequence,
     Set,
 )
-from typing import NoReturn, Protocol
+from typing import Any, NoReturn, Protocol
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.decisions import Placement, read_shard_set
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.chunks import ChunkCounts
 from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.placement import prefetch
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.rates import RateMeter
 from glance_geo.core.records import validation
-from glance_geo.core.records.record import Record
+from glance_geo.core.records.families import PREFETCHES
+from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import (
     UPLOADING_STATUSES,
     resolved_values,
@@ -290,10 +293,13 @@ class ImageHandoff:
         shard_set = read_shard_set(self._records, image_info)
         if shard_set is not None:
             return self._shard_leases(image_info, shard_set, reports)
+        # A replica at a site that may not store the image does not count.
+        placement = Placement(self._records, image_info)
+        allowed = {site for site in members if not placement.denial(site)}
         others = [
             report
             for report in reports
-            if report.site in members and report.describes(image_info)
+            if report.site in allowed and report.describes(image_info)
         ]
         complete = [report for report in others if report.is_complete]
         lease_needs = {}
@@ -312,7 +318,7 @@ class ImageHandoff:
             complete
             and image_info.manifests
             or any(
-                location.site in members for location in image_info.site_local
+                location.site in allowed for location in image_info.site_local
             )
         ):
             return lease_needs
@@ -329,6 +335,8 @@ class ImageHandoff:
                 if report.describes(image_info) and report.is_complete
             }
         ):
+            if not complete_sites.isdisjoint(members):
+                self._assign_target(image_info, others, members)
             if complete_sites:
                 # That site is draining too, and hands the image off itself.
                 return lease_needs
@@ -336,14 +344,44 @@ class ImageHandoff:
                 'the local replica is incomplete, and no other site has a '
                 'complete one'
             )
-        # IPFS pins have no leases, so they are only safe where the placement
-        # policy requires them. A temporary prefetch request is not enough.
-        required = Placement(
-            self._records, image_info, include_prefetch=False
-        ).required_at(members)
+        # IPFS pins have no leases, so they are only safe where they are
+        # required for good. A temporary prefetch request is not enough.
+        required = self._keepers(image_info, members)
         if not required.intersection(report.site for report in complete):
             self._assign_target(image_info, others, members)
         return lease_needs
+
+    def _keepers(self, image_info: ImageInfo, members: Set[str]) -> set[str]:
+        """Return the sites that placement or a drain requires an image at."""
+        placement = Placement(self._records, image_info)
+        by_policy = Placement(
+            self._records, image_info, include_prefetch=False
+        )
+        return by_policy.required_at(members) | {
+            site
+            for site, request in placement.requests.items()
+            if request.drained
+            and site in members
+            and not placement.denial(site)
+        }
+
+    def withdraw_requests(self) -> None:
+        """Remove the prefetch requests that this site's drain has made."""
+        for record in self._records.list('placement'):
+            if self._removal_of_requests(record):
+                self._records.update(
+                    'placement',
+                    record.id,
+                    lambda present: self._removal_of_requests(present) or None,
+                )
+                self._notifier.written()
+
+    def _removal_of_requests(self, placement: Record | None) -> dict[str, Any]:
+        return {
+            PREFETCHES.field(site): REMOVED
+            for site, request in decisions.prefetch_requests(placement).items()
+            if request.drained == self._site
+        }
 
     def _shard_leases(
         self,
@@ -399,7 +437,7 @@ class ImageHandoff:
         )
 
     def _transfer_home(self, image_info: ImageInfo, members: Set[str]) -> None:
-        """Make another site the home of an image that has no data yet."""
+        """Make a core site the home of an image that has no data yet."""
         record = self._records.get('image', image_info.image)
         values = {} if record is None else resolved_values(record)
         state = (values.get('data') or {}).get('status')
@@ -421,9 +459,12 @@ class ImageHandoff:
             )
         if state != 'queued' or values.get('home') != self._site:
             return
-        targets = _nearest(self._peers, members)
+        cores = members & {*membership.core_sites(self._records.list('site'))}
+        if not cores:
+            return  # The last core site cannot leave, so it will be back.
+        targets = _nearest(self._peers, cores)
         if not targets:
-            raise HandoffPending(_NO_REACHABLE_SITE)
+            raise HandoffPending('no core site can be reached')
         home.hand_over(
             self._records, self._site, image_info.image, targets[0].site
         )
@@ -446,7 +487,7 @@ class ImageHandoff:
         placement = Placement(
             self._records, image_info, include_prefetch=False
         )
-        required = placement.required_at(members)
+        required = self._keepers(image_info, members)
         full = self._full_sites(image_info.image, others, required)
         near = [peer.site for peer in _nearest(self._peers, members)]
         if receiving := sorted((required - full).intersection(near)):
@@ -473,17 +514,17 @@ class ImageHandoff:
             raise HandoffPending(_NO_REACHABLE_SITE)
         # Distribute the images among the nearest sites.
         target = targets[zlib.crc32(image_info.image.encode()) % len(targets)]
-        try:
-            self._records.update(
-                'image', image_info.image, lambda present: {'home': target}
-            )
-        except errors.WriteForbidden as error:
-            raise HandoffBlocked(
-                'only this edge site has the data, but it is not the home of '
-                f'the image: download the image at site {target}'
-            ) from error
+        request = prefetch.PrefetchRequest.for_drain(self._site)
+        self._records.update(
+            'placement',
+            image_info.image,
+            lambda present: {
+                **self._removal_of_requests(present),
+                PREFETCHES.field(target): prefetch.to_document(request),
+            },
+        )
         LOG.info(
-            'Image %s: changed its home site to %s for the drain',
+            'Image %s: asked site %s to keep it for the drain',
             image_info.image,
             target,
         )
@@ -585,9 +626,12 @@ class DrainController:
         self._restart()
 
     def cancel(self) -> None:
-        """Cancel the drain. Images already handed off remain at both sites."""
+        """Cancel the drain. Images already handed off remain at both sites,
+        but the other sites may evict them again.
+        """
         if membership.set_leaving(self._records, self._site, False):
             self._notifier.written()
+        self._handoff.withdraw_requests()
         self._restart()
 
     def _restart(self) -> None:
@@ -908,9 +952,7 @@ class DrainController:
         """Return the bytes that the most complete non-draining site lacks."""
         size, placement = (
             image_info.size or 0,
-            decisions.Placement(
-                self._records, image_info, include_prefetch=False
-            ),
+            decisions.Placement(self._records, image_info),
         )
         return size - max(
             (

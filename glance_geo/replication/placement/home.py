@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Requests that only an image's home site can grant.
+"""Requests that one site grants on behalf of another.
 
-The home hands a queued image over to the site that receives its upload, and
-widens an image's placement on behalf of an edge site.
+An image's home hands a queued image over to the site that receives its upload.
+Its origin or a core site widens its placement on behalf of an edge site.
 """
 
+import dataclasses
 import logging
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -19,8 +20,12 @@ from glance_geo.core.records.site_properties import is_locked
 from glance_geo.core.roles import Role
 from glance_geo.replication.rpc.messages import PlacementRequest
 from glance_geo.replication.rpc.peer_client import PeerClient
+from glance_geo.replication.runtime.clock import Clock
 
 LOG = logging.getLogger(__name__)
+
+# How long a claim waits for the countersignature of a handover.
+_CONFIRM_ATTEMPTS, _CONFIRM_SECONDS = 20, 0.25
 
 
 def hand_over(
@@ -33,10 +38,13 @@ def hand_over(
     """Make site ``to`` the home (the site that accepts the upload) of a queued
     image, and return the image record. Idempotent.
 
-    :param site: name of this site, the current home
+    :param site: name of this site, the current home or the successor of a
+        retired home
+    :param role: the role of site ``to``
     :raises PeerRefused: the image is unknown, is not queued, has another home,
-        or is being imported
+        or is being imported; or that edge site may not upload its data
     """
+    sites = list(records.list('site'))
 
     def change(present: Record | None) -> dict[str, Any] | None:
         if present is None:
@@ -44,9 +52,9 @@ def hand_over(
                 f'image {image} is unknown at site {site}'
             )
         values = resolved_values(present)
-        home = values.get('home')
-        if home == to:
+        if values.get('home') == to:
             return None
+        home = decisions.current_home(values.get('home'), sites)
         state = (values.get('data') or {}).get('status')
         if home != site or state != 'queued' or is_locked(values, site):
             raise errors.PeerRefused(
@@ -59,11 +67,9 @@ def hand_over(
             )
         if role is Role.CORE:
             return {'home': to}
-        if records.is_locked(present):
-            raise errors.PeerRefused(
-                f'image {image} is protected, so only a core site can upload '
-                'its data'
-            )
+        _check_uploader(records, present, to)
+        if not _has_owners_rights(records, site, present):
+            return {'home': to}
         return {'home': to, authority.REQUESTED_BY: to}
 
     record = records.update('image', image, change)
@@ -72,7 +78,26 @@ def hand_over(
     return record
 
 
+def _has_owners_rights(records: SiteRecords, site: str, image: Record) -> bool:
+    return records.role is Role.CORE or site == authority.origin_of(image)
+
+
+def _check_uploader(records: SiteRecords, image: Record, edge: str) -> None:
+    """Check that an edge site may receive the upload of an image."""
+    if records.is_locked(image) and edge != authority.origin_of(image):
+        raise errors.PeerRefused(
+            f'image {image.id} is protected, so only its origin or a core '
+            'site can upload its data'
+        )
+    placement = decisions.Placement(records, read_image_info(image))
+    if not placement.is_in_zones(edge):
+        raise errors.PeerRefused(
+            f'site {edge} is outside the zones of image {image.id}'
+        )
+
+
 def claim(
+    clock: Clock,
     records: SiteRecords,
     peers: Mapping[str, PeerClient],
     site: str,
@@ -82,36 +107,58 @@ def claim(
     instead. Idempotent.
 
     :param site: name of this site
-    :raises HomeUnreachable: the home site is unreachable or is not a peer
+    :raises HomeUnreachable: the home site is unreachable or is not a peer, or
+        no core site has confirmed its handover
     :raises PeerRefused: the home site has already started an upload or import
     """
-    _ask_home(
-        records, peers, site, image_id, lambda peer: peer.claim_home(image_id)
+    home = decisions.current_home(
+        read_image_info(_require(records, image_id)).home,
+        [*records.list('site')],
+    )
+    if home == site:
+        hand_over(records, site, image_id, site)
+    else:
+        _ask(records, peers, home, image_id, lambda p: p.claim_home(image_id))
+    # A handover between two edge sites counts only after the image's origin or
+    # a core site has signed it.
+    for _ in range(_CONFIRM_ATTEMPTS):
+        record = _require(records, image_id)
+        if read_image_info(record).home != site or records.may_upload(record):
+            return
+        clock.sleep(_CONFIRM_SECONDS)
+    raise errors.HomeUnreachable(
+        f"neither the image's origin nor a core site has confirmed the "
+        f'handover from site {home} yet'
     )
 
 
 def widen(
     records: SiteRecords, site: str, request: PlacementRequest, caller: str
 ) -> Record:
-    """Change an image's placement at its home, on behalf of an edge site.
+    """Change an image's placement on behalf of an edge site.
 
-    The home cannot tell a user at that site from a thief. It therefore serves
+    This site cannot tell a user at that site from a thief. It therefore serves
     only a site that may store the image, and could pass the data on anyway.
 
-    :param site: name of this site
+    :param site: name of this site, the image's origin or a core site
     :raises PeerRefused: the caller may not request the change
     """
+
+    def may_store(image: Record) -> bool:
+        image_info = read_image_info(image)
+        if not image_info.ready:
+            # Any site can become the home of a queued image by asking.
+            image_info = dataclasses.replace(image_info, home=None)
+        return not decisions.denial(records, image_info, caller)
 
     def change(present: Record | None) -> dict[str, Any]:
         if (
             present is None
-            or authority.home_of(present) != site
+            or not _has_owners_rights(records, site, present)
             or revert.is_deleted(present)
             or records.is_locked(present)
             or not access.FIELDS.issuperset(request.changes)
-            or not decisions.Placement(records, read_image_info(present))
-            .at(caller)
-            .allowed
+            or not may_store(present)
         ):
             raise errors.PeerRefused(
                 f'site {caller} may not widen the placement of image '
@@ -130,38 +177,40 @@ def widen(
 def forward(
     records: SiteRecords,
     peers: Mapping[str, PeerClient],
-    site: str,
     request: PlacementRequest,
 ) -> None:
-    """Ask an image's home site to ``widen``, and merge the result.
+    """Ask the site that manages an image to ``widen``, and merge the result.
 
-    :raises HomeUnreachable, PeerRefused: the home did not make the change
+    :raises HomeUnreachable, PeerRefused: that site did not make the change
     """
-    _ask_home(
+    record = _require(records, request.image)
+    _ask(
         records,
         peers,
-        site,
+        decisions.managing_site(record, [*records.list('site')]),
         request.image,
         lambda peer: peer.widen_placement(request),
     )
 
 
-def _ask_home(
+def _require(records: SiteRecords, image_id: str) -> Record:
+    record = records.get('image', image_id)
+    if record is None:
+        raise errors.PeerRefused(f'image {image_id} is unknown at this site')
+    return record
+
+
+def _ask(
     records: SiteRecords,
     peers: Mapping[str, PeerClient],
-    site: str,
+    site: str | None,
     image_id: str,
     request: Callable[[PeerClient], bytes],
 ) -> None:
-    record = records.get('image', image_id)
-    home = resolved_values(record).get('home') if record is not None else None
-    if home == site:
-        return
-    peer = peers.get(home or '')
+    """Send a request to a site, and merge the image record that it returns."""
+    peer = peers.get(site or '')
     if peer is None:
-        raise errors.HomeUnreachable(
-            f"the image's home site {home} is not a peer of site {site}"
-        )
+        raise errors.HomeUnreachable(f'site {site} is not a peer of this site')
     try:
         with validation.requested_record(
             request(peer), f'image/{image_id}', records.now_us()

@@ -6,7 +6,8 @@ the node has obtained leases for that data itself. A node needs leases before
 it evicts data, and before its site is switched off. Three rules make this safe
 without a coordinator and without synchronized clocks:
 
-1. A node grants a lease only on data that is complete and was verified.
+1. A node grants a lease only on data that is complete, was verified, and is
+   allowed at its site.
 2. From before its first lease request until the data is deleted, a node grants
    no lease on the replica that it evicts.
 3. A draining site grants no leases.
@@ -26,8 +27,8 @@ from typing import NamedTuple, Protocol
 
 import cachetools
 
-from glance_geo.core import errors
-from glance_geo.core.images.image_info import find_by_manifest
+from glance_geo.core import decisions, errors
+from glance_geo.core.images.image_info import ImageInfo, find_by_manifest
 from glance_geo.core.images.manifest import all_chunks
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
@@ -203,13 +204,19 @@ class LeaseManager:
             )
         results: list[LeaseResult] = []
         granted = []
+        denials = {key: self._denial(*key) for key in request.replicas}
         # An eviction that starts after the checks must obtain its own leases.
         with self._lock:
             for (image, manifest), subject, verification in zip(
                 request.replicas, subjects, verifications, strict=True
             ):
                 stored_id = self._store.find_image_id(subject.names, manifest)
-                if not verification.finished.is_set() or (
+                if denial := denials[image, manifest]:
+                    results.append(
+                        f'site {self._site} may not store image {image}: '
+                        f'{denial}'
+                    )
+                elif not verification.finished.is_set() or (
                     stored_id is not None
                     and self._store.is_exposed_to_gc(stored_id, manifest)
                 ):
@@ -235,16 +242,24 @@ class LeaseManager:
                 self._store.lease(granted, caller)
         return results
 
+    def _find_image(self, image: str, manifest: bytes) -> ImageInfo | None:
+        try:
+            return find_by_manifest(self._records.images_of(image), manifest)
+        except (errors.RecordCorrupt, errors.RecordTooNew):
+            return None
+
     def _stored_names(self, image: str, manifest: bytes) -> frozenset[str]:
         """Return the image IDs under which an image's data may be stored."""
-        try:
-            image_info = find_by_manifest(
-                self._records.images_of(image), manifest
-            )
-        except (errors.RecordCorrupt, errors.RecordTooNew):
-            image_info = None
+        image_info = self._find_image(image, manifest)
         # Data under the image's own ID can be leased without a record.
         return frozenset([image]) if image_info is None else image_info.names
+
+    def _denial(self, image: str, manifest: bytes) -> str | None:
+        """Return why placement forbids this site's replica, or None."""
+        image_info = self._find_image(image, manifest)
+        if image_info is None:
+            return None
+        return decisions.denial(self._records, image_info, self._site)
 
     def _is_evicting(self, subject: _Subject) -> bool:
         keys = [(name, subject.manifest) for name in subject.names]

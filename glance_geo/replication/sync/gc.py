@@ -33,12 +33,15 @@ from typing import Any, Protocol
 from glance_geo.core import errors
 from glance_geo.core.images.site_local_stores import pending_deletions
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.records import codec, field_gc, sibling_pruning, trash
-from glance_geo.core.records.record import Record, includes
-from glance_geo.core.records.resolution import (
-    acknowledge_deletion,
-    resolved_values,
+from glance_geo.core.records import (
+    authority,
+    codec,
+    field_gc,
+    sibling_pruning,
+    trash,
 )
+from glance_geo.core.records.record import Record, includes
+from glance_geo.core.records.resolution import acknowledge_deletion
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.cluster.recovery import Recovery
@@ -183,14 +186,12 @@ def compacting_site(record: Record, sites: Collection[str]) -> str | None:
     """Return the site that is responsible for keeping a record small.
 
     That site removes the record's obsolete field tombstones and excess
-    concurrent values. It is the record's home site (or, without one, its
-    creating site) if that is a member, and otherwise the first member by name.
+    concurrent values. It is the site that created the record if that is a
+    member, and otherwise the first member by name.
 
     :param sites: the names of all member sites; if empty, the result is None
     """
-    first: str | None = resolved_values(record).get('home')
-    if first is None and record.creation is not None:
-        first = record.creation.site
+    first = authority.origin_of(record)
     return first if first in sites else min(sites, default=None)
 
 
@@ -199,7 +200,7 @@ def collect_field_tombstones(
 ) -> int:
     """Remove the tombstones of image fields that all sites have deleted.
 
-    Each image is handled by only one site, normally its home site, so images
+    Each image is handled by only one site, normally its origin, so images
     of other sites are skipped. On a shared backend, all images are handled.
 
     :param site: name of this site
@@ -225,7 +226,7 @@ def collect_field_tombstones(
     for record in records.gc.images_with_field_tombstones():
         is_own = records.replicates or compacting_site(record, sites) == site
         if is_own and change(record):
-            # An edge site can substitute for the home only in part.
+            # An edge site can substitute for the origin only in part.
             with contextlib.suppress(errors.WriteForbidden):
                 records.update('image', record.id, change)
                 changed_count += 1
@@ -237,7 +238,7 @@ def prune_siblings(
 ) -> int:
     """Shrink oversized records by quarantining their concurrent values.
 
-    The record's home site does this. Other sites do it at random if the record
+    The record's origin does this. Other sites do it at random if the record
     is too large to replicate.
 
     :param site: name of this site

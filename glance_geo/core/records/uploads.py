@@ -1,0 +1,158 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Ensures that an image has the data of one upload, and that none is lost.
+
+Only an image's home site accepts its upload. A site that was restored from a
+backup can wrongly believe that it is still the home of a queued image. The
+first upload then keeps the ID, and the second becomes a new image.
+"""
+
+import dataclasses
+import math
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from glance_geo.core.records import collisions, fields
+from glance_geo.core.records.families import LOCATIONS
+from glance_geo.core.records.record import Creation, Record, merge_all
+from glance_geo.core.records.resolution import resolve
+
+CONTENT_SCHEMES = ('geo', 'ipfs')
+"""The schemes of the locations that name their data by its hash."""
+_SCHEME = re.compile(r'([a-z][a-z0-9+.-]*):')
+
+
+def is_upload_field(name: str) -> bool:
+    """Return True for the fields that say which bytes an image has."""
+    return name == 'data' or LOCATIONS.has(name)
+
+
+def scheme_of(location: Mapping[str, Any]) -> str | None:
+    """Return the scheme of a location's URL; None if it is not canonical."""
+    match = _SCHEME.match(location['url'])
+    return match[1] if match else None
+
+
+def _data(record: Record) -> Mapping[str, Any]:
+    values = record.fields.get('data') if record.kind == 'image' else None
+    return (resolve('data', values) if values else None) or {}
+
+
+def is_complete(record: Record) -> bool:
+    """Return True for an image whose upload has finished."""
+    return _data(record).get('status') == 'active'
+
+
+def is_uploader(record: Record, site: str) -> bool:
+    """Return True if a site made the last write to an active image's data."""
+    return is_complete(record) and any(
+        fields.is_written_by(dot, site) for dot in record.fields['data']
+    )
+
+
+def completed_at(record: Record) -> float:
+    """Return the hybrid clock reading of an image's upload, or infinity."""
+    if not is_complete(record):
+        return math.inf
+    return min(value.hlc for value in record.fields['data'].values())
+
+
+def _locations(record: Record) -> dict[str, Mapping[str, Any]]:
+    """Return the locations that have not been removed, by key."""
+    resolved = {
+        key: resolve(LOCATIONS.field(key), values)
+        for key, values in LOCATIONS.of(record.fields)
+    }
+    return {k: value for k, value in resolved.items() if not value['removed']}
+
+
+def content(record: Record) -> dict[str, Any]:
+    """Return the values that identify the bytes of an active image.
+
+    :returns: an empty dictionary for any other record
+    """
+    if not is_complete(record):
+        return {}
+    data, locations = _data(record), _locations(record).values()
+    hash_value = data.get('os_hash_value')
+    return {
+        'is_active': True,
+        'size': data.get('size'),
+        'checksum': data.get('checksum'),
+        'hash': hash_value and (data.get('os_hash_algo'), hash_value),
+        **{
+            scheme: {
+                (location['url'], location['status'], location['site'])
+                for location in locations
+                if scheme_of(location) in (scheme, None)
+            }
+            for scheme in CONTENT_SCHEMES
+        },
+    }
+
+
+def replaces_data(before: Record, after: Record) -> bool:
+    """Return True if a change gives an active image other bytes, or none."""
+    # Glance can add the hash, or a second store, after the activation.
+    old, new = content(before), content(after)
+    return any(value and value != new.get(k) for k, value in old.items())
+
+
+def _shares_upload(first: Record, second: Record) -> bool:
+    """Return True if two active states stem from the same upload.
+
+    Each addition of a location has its own key, which outlives its removal.
+    """
+    first_keys, second_keys = (
+        dict(LOCATIONS.of(state.fields)).keys() for state in (first, second)
+    )
+    return not first_keys.isdisjoint(second_keys)
+
+
+def keep_first(merged: Record, states: Sequence[Record]) -> Record:
+    """Remove all but the first of several concurrent uploads from a merge.
+
+    :param merged: the merge of ``states``
+    :param states: in the same order at every site
+    """
+    surviving = [
+        state
+        for state in states
+        if is_complete(state)
+        and _locations(state)
+        and state.fields['data'].keys() & merged.fields.get('data', ())
+    ]
+    if not surviving:
+        return merged
+    first = min(surviving, key=completed_at)
+    agreeing = [
+        state
+        for state in states
+        if not (is_complete(state) and _locations(state))
+        or _shares_upload(state, first)
+    ]
+    if len(agreeing) == len(states):
+        return merged
+    kept = merge_all(agreeing)
+    return merged.with_fields(
+        {
+            name: kept.fields.get(name, {})
+            for name in {*merged.fields, *kept.fields}
+            if is_upload_field(name)
+        }
+    )
+
+
+def displace_lost(before: Record, after: Record, site: str) -> list[Record]:
+    """Return a site's upload as a new, private image if a merge has undone it.
+
+    :param before, after: the site's record before and after the merge
+    :returns: the new image, which keeps the data where it is, or no image
+    """
+    locations = _locations(before) if is_uploader(before, site) else {}
+    if not locations or _shares_upload(before, after):
+        return []
+    creation = Creation(int(completed_at(before)), site, min(locations)[:12])
+    return [
+        collisions.displace(dataclasses.replace(before, creation=creation))
+    ]
