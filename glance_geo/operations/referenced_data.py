@@ -10,8 +10,12 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Iterable, Iterator
 
-from glance_geo.core import errors
-from glance_geo.core.images.image_info import chunk_project, read_image_info
+from glance_geo.core import decisions, errors
+from glance_geo.core.images.image_info import (
+    ImageInfo,
+    chunk_project,
+    read_image_info,
+)
 from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records import replica_index
@@ -56,6 +60,7 @@ def list_locations(
     """
     readable = set()
     reported = []
+    nodes = _reporting_nodes(records, site) | {node}
     for record in records.all_states():
         if not isinstance(record, Record) or record.sealed:
             continue
@@ -77,11 +82,14 @@ def list_locations(
         # Include the trash. The agent releases expired images again.
         image_info = read_image_info(record, 0, site)
         project = chunk_project(image_info, site_wide)
+        is_upload = image_info.home == site and not _may_be_partial(
+            records, image_info, node, nodes
+        )
         for location in image_info.locations:
             yield ListedLocation(
                 location.image,
                 location.manifest,
-                location.nonce if image_info.home == site else COPY,
+                location.nonce if is_upload else COPY,
                 project,
             )
     for image, manifest in reported:
@@ -94,6 +102,40 @@ def list_locations(
             )
 
 
+def _reporting_nodes(records: RecordReader, site: str) -> set[str]:
+    """Return the nodes of a site that have reported a chunk store."""
+    owners = {
+        replica_index.owner_of(entry.id) for entry in records.list('holding')
+    }
+    return {
+        owner
+        for owner in owners
+        if replica_index.site_of(owner) == site
+        and not owner.endswith(IPFS_SUFFIX)
+    }
+
+
+def _may_be_partial(
+    records: RecordReader, image_info: ImageInfo, node: str, nodes: set[str]
+) -> bool:
+    """Return True if a node of an image's home site need not have all data.
+
+    It may have trimmed the image to its shard, or another node of the site may
+    have received the upload.
+    """
+    for state in records.states([f'placement/{image_info.image}']):
+        selected = isinstance(state, Record) and decisions.replica_set_of(
+            state
+        )
+        if selected and selected.chunk_replicas:
+            return True
+    timed, _ = lookup.read_available_reports(records, image_info, nodes)
+    complete = {t.report.node for t in timed if t.report.is_complete}
+    return node not in complete and (
+        bool(complete) or any(t.report.shard_layout for t in timed)
+    )
+
+
 def list_expected_replicas(
     records: RecordReader, site: str, node: str
 ) -> Iterator[ExpectedReplica]:
@@ -103,15 +145,7 @@ def list_expected_replicas(
     uploaded at its site, unless another node of the site has a complete
     replica.
     """
-    owners = {
-        replica_index.owner_of(entry.id) for entry in records.list('holding')
-    }
-    nodes = {
-        owner
-        for owner in owners
-        if replica_index.site_of(owner) == site
-        and not owner.endswith(IPFS_SUFFIX)
-    }
+    nodes = _reporting_nodes(records, site)
     for record in records.list('image'):
         image_info = read_image_info(record)
         if not image_info.ready or not image_info.manifests:

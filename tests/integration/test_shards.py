@@ -52,6 +52,33 @@ def test_p2_a_trimmed_image_is_readable_while_one_site_is_down(cloud, image):
     )
 
 
+@pytest.mark.parametrize('restores', [False, True])
+def test_a_trimmed_image_is_healthy_after_a_rebuild(
+    cloud, image, tmp_path, restores
+):
+    paris, *_ = cloud
+    free_space(paris)
+    cloud.sleep(30)
+    if restores:
+        paris.run('backup', 'create', tmp_path / 'backup')
+        paris.lose_disk()
+        paris.run('backup', 'restore', tmp_path / 'backup')
+    else:
+        paris.stop()
+        paris.run('store', 'rebuild-index')
+    assert stored_fraction(paris, image) < 0.8
+    assert not paris.run('store', 'check')
+
+
+def test_a_rebuild_does_not_expect_the_uploads_of_another_node(make_cloud):
+    first, second = cloud = make_cloud('paris/a', 'paris/b')
+    first.images.create(DATA)
+    cloud.sleep(30)
+    second.stop()
+    second.run('store', 'rebuild-index')
+    assert not second.run('store', 'check')
+
+
 def test_chunks_shared_with_another_image_are_counted_as_freed_once(
     cloud, image, rng
 ):
