@@ -15,7 +15,7 @@ from glance_geo.core.status import AgentStatus
 
 _MIN_FREE_BYTES = 64 * 1024 * 1024
 # The tasks without which a node neither downloads nor reports replicas.
-_REPLICA_TASKS = ('watcher', 'replicas', 'replicas-poll')
+_REPLICA_TASKS = ('watcher', 'replicas', 'replicas-poll', 'placement')
 
 EXPIRY_DAYS = 30
 """Certificates that expire within this many days are reported."""

@@ -78,7 +78,7 @@ def create_node(
     if node is not None and not options.is_name(node):
         raise errors.ConfigurationInvalid(
             f'invalid node name {node!r}: use lower-case letters, digits and '
-            'hyphens'
+            'hyphens (32 at most)'
         )
     role = role or ca.default_role(ca_dir, site)
     ca.create_node(

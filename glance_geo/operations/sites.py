@@ -196,7 +196,7 @@ def admit(
     if not options.is_name(site):
         raise errors.ConfigurationInvalid(
             f'invalid site name {site!r}: use lower-case letters, digits and '
-            'hyphens'
+            'hyphens (32 at most)'
         )
     known_sites = {*configured}
     for record in records.list('site'):
@@ -232,7 +232,7 @@ def check_zone(zone: str) -> None:
     if zone and not options.is_name(zone):
         raise errors.ConfigurationInvalid(
             f'invalid zone name {zone!r}: use lower-case letters, digits and '
-            'hyphens'
+            'hyphens (32 at most)'
         )
 
 

@@ -18,6 +18,7 @@ from glance_geo.core.placement import bitsets, shards
 from glance_geo.core.placement.centres import Region, Sites, step_to_seconds
 from glance_geo.core.placement.rules import PlacementRule
 from glance_geo.core.placement.site_selection import SiteSelector
+from glance_geo.core.user_messages import shorten
 
 # Maximum number of cached regions, and of sites that an explanation lists.
 _MAX_CACHED_REGIONS = 32
@@ -284,7 +285,7 @@ class Planner:
         size = shards.shard_size(image.size, replicas, count)
         reason = 'geo_policy=spread'
         if rule.sites:
-            reason += f' geo_sites={",".join(rule.sites)}'
+            reason += ' ' + shorten(f'geo_sites={",".join(rule.sites)}', 100)
             plan = self._plan_named(
                 image, region, run, rule.sites, reason, size
             )

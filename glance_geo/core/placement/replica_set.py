@@ -14,9 +14,11 @@ from collections.abc import Collection, Mapping
 from typing import Any
 
 from glance_geo.core.placement.shards import Shard
+from glance_geo.core.user_messages import shorten
 
 FIELD = 'decision'
 """Field of a placement record that stores the replica set."""
+_MAX_REASON_LENGTH = 255  # Longer values fail the validation of records.
 
 
 @dataclasses.dataclass(frozen=True)
@@ -87,7 +89,7 @@ def to_document(replica_set: ReplicaSet) -> dict[str, Any]:
     """
     return {
         'sites': list(replica_set.sites),
-        'why': replica_set.reason,
+        'why': shorten(replica_set.reason, _MAX_REASON_LENGTH),
         'copies': replica_set.replicas,
         'lacking': replica_set.shortfall,
         'each': replica_set.chunk_replicas,

@@ -145,7 +145,8 @@ def _key_bytes(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def _name(common: str) -> x509.Name:
-    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common)])
+    # X.509 allows 64 characters. A node's identity is in its URI.
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, common[:64])])
 
 
 def _builder(
@@ -350,6 +351,11 @@ class _Authority:
             x509.UniformResourceIdentifier(uri) for uri in uris
         ]
         for address in addresses:
+            if not (address.isascii() and 0 < len(address) <= 253):
+                raise errors.ConfigurationInvalid(
+                    f'invalid address {address!r}: use an IP address, or a '
+                    'host name of at most 253 ASCII characters'
+                )
             try:
                 names.append(x509.IPAddress(ipaddress.ip_address(address)))
             except ValueError:
@@ -360,7 +366,10 @@ class _Authority:
                 self.certificate.subject,
                 key,
                 now,
-                min(ca_expiry, now + datetime.timedelta(days=days)),
+                min(
+                    ca_expiry,
+                    now + datetime.timedelta(days=min(days, _AUTHORITY_DAYS)),
+                ),
             )
             .add_extension(
                 x509.BasicConstraints(ca=False, path_length=None), True

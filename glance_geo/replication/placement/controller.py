@@ -54,6 +54,7 @@ _SWEEP_SECONDS = 600.0
 # Health checks are followed by a pause of this multiple of their duration.
 _HEALTH_PAUSE_FACTOR = 10
 # Number of images whose records are in memory at the same time.
+_STEP = 'Placement of image {}'
 _BATCH_SIZE = 1000
 # Enough for a few policies at each of several hundred home sites.
 _INTERNED_SUMMARIES = 2048
@@ -415,6 +416,7 @@ class PlacementController(ImageController):
             self._stand_by()
             return _CHECK_SECONDS
         if not (self._summaries or self._queue):
+            self.task.errors.clear()
             self._health.reset()
             return _CHECK_SECONDS
         now = self._clock.monotonic()
@@ -439,6 +441,7 @@ class PlacementController(ImageController):
         with self._lock:
             self._queue.clear()
         self._reservations.clear()
+        self.task.errors.clear()
         self._health.reset()
         self._check_at = self._sweep_at = -math.inf
 
@@ -504,7 +507,9 @@ class PlacementController(ImageController):
             _CHECK_SECONDS if is_finished else 0.0,
         )
 
-    def _reconcile_batch(self, batch: Iterable[str]) -> None:
+    def _reconcile_batch(self, batch: Collection[str]) -> None:
+        for image in batch:
+            self.task.errors.pop(_STEP.format(image), None)
         summaries = self._coordinated(batch)
         if not summaries:
             return
@@ -782,8 +787,12 @@ class PlacementController(ImageController):
 
         try:
             self._records.update('placement', image, tracked)
-        except (errors.RecordCorrupt, errors.RecordTooNew) as error:
-            self._incidents.failed(f'Placement of image {image}', error)
+        except errors.BackendUnavailable:
+            raise
+        except errors.GeoError as error:
+            # The other images of the batch must still be placed.
+            self.task.errors[_STEP.format(image)] = str(error)
+            self._incidents.failed(_STEP.format(image), error)
             return None
         if changes:
             self._notifier.written()
