@@ -72,9 +72,10 @@ def test_a_trimmed_image_is_healthy_after_a_rebuild(
 
 def test_a_rebuild_does_not_expect_the_uploads_of_another_node(make_cloud):
     first, second = cloud = make_cloud('paris/a', 'paris/b')
-    first.images.create(DATA)
-    cloud.sleep(30)
     second.stop()
+    image = first.images.create(DATA)
+    cloud.sleep(30)
+    assert not second.has(image)
     second.run('store', 'rebuild-index')
     assert not second.run('store', 'check')
 
