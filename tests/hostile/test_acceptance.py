@@ -98,10 +98,15 @@ def test_p4_a_second_upload_becomes_another_image(cloud, restored, uploader):
 @pytest.mark.parametrize('origin', ['paris', 'nantes'])
 @pytest.mark.parametrize('first_to_merge', ['rennes', 'paris'])
 @pytest.mark.parametrize(
-    'field, value', [('name', 'too late'), ('prop:new', prop('too late'))]
+    'field, value, shown',
+    [
+        ('name', 'late', 'late'),
+        ('prop:new', prop('late'), 'late'),
+        ('tag:stable', REMOVED, None),
+    ],
 )
 def test_p4_an_edit_concurrent_with_a_protection_is_a_conflict(
-    cloud, origin, first_to_merge, field, value
+    cloud, origin, first_to_merge, field, value, shown
 ):
     image = cloud.create(origin)
     cloud.sync()
@@ -113,7 +118,7 @@ def test_p4_an_edit_concurrent_with_a_protection_is_a_conflict(
     cloud.converge()
     assert cloud.values('rennes', image) == before | {'protected': True}
     (undone,) = conflicts.undone_changes(cloud['rennes'])
-    assert (undone.id, undone.value) == (image, 'too late')
+    assert (undone.id, undone.value) == (image, shown)
     assert_nothing_rejected(cloud)
     # The edit does not return, not even in part.
     cloud.write(origin, image, {'protected': False})

@@ -56,10 +56,9 @@ def is_site_local(record: Record, name: str) -> bool:
 
 def may_upload(base: Record, site: str) -> bool:
     """Return True if a site is the home of an image that has no data yet."""
-    homes = base.fields.get('home', {}).values()
-    return any(home.data == site for home in homes) and (
-        not uploads.is_complete(base)
-    )
+    homes = base.fields.get('home', {})
+    is_home = bool(homes) and resolve('home', homes) == site
+    return is_home and not uploads.is_complete(base)
 
 
 def widens(before: Record, after: Record) -> bool:

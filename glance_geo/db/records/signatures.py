@@ -28,6 +28,7 @@ from glance_geo.core.records.quarantine import UNDONE
 from glance_geo.core.records.record import (
     REVOKED,
     Record,
+    Sibling,
     SignedVersion,
     covers,
 )
@@ -381,7 +382,8 @@ class SignedMerge:
     def _report_undone_changes(self, local: Record, merged: Record) -> None:
         """Keep this edge site's changes that a concurrent change forbids."""
         site = self._records.site
-        if not any(
+        own_writes = versions.writes_of(local.context, site)
+        if not own_writes or not any(
             version.signer.site == site and not version.is_core
             for version in local.versions
         ):
@@ -391,10 +393,11 @@ class SignedMerge:
         )
         if denied:
             undone = local.content
-            undone.fields = {
-                name: local.fields[name]
-                for name in denied.keys() & local.fields
+            # A removal has no value of its own.
+            removal = {
+                max(own_writes.items()): Sibling(_latest_reading(local), None)
             }
+            undone.fields = {n: local.fields.get(n, removal) for n in denied}
             self._records.quarantine.add(
                 UNDONE,
                 local.key,
@@ -481,6 +484,11 @@ def _own_locations(version: SignedVersion) -> Record:
         )
     }
     return state
+
+
+def _latest_reading(record: Record) -> int:
+    values = (v for s in record.fields.values() for v in s.values())
+    return max((value.hlc for value in values), default=0)
 
 
 def _undone_fields(local: Record, merged: Record, site: str) -> list[str]:

@@ -153,7 +153,7 @@ class PageModel:
             'name': image_info.name,
             'size': image_info.size,
             'home': decisions.current_home(
-                image_info.home, [*self._records.sites()]
+                image_info.home, [*self._records.list('site')]
             ),
             'policy': image_info.properties.get('geo_policy', 'on-demand'),
             'cells': [

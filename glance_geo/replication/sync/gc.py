@@ -30,7 +30,7 @@ import random
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Protocol
 
-from glance_geo.core import errors
+from glance_geo.core import decisions, errors
 from glance_geo.core.images.site_local_stores import pending_deletions
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import (
@@ -182,17 +182,20 @@ def collect_tombstones(
         )
 
 
-def compacting_site(record: Record, sites: Collection[str]) -> str | None:
+def compacting_site(
+    record: Record, sites: Collection[str], successor: str | None
+) -> str | None:
     """Return the site that is responsible for keeping a record small.
 
     That site removes the record's obsolete field tombstones and excess
     concurrent values. It is the site that created the record if that is a
-    member, and otherwise the first member by name.
+    member, and otherwise a core site.
 
     :param sites: the names of all member sites; if empty, the result is None
+    :param successor: the core site that inherits from retired sites, if known
     """
     first = authority.origin_of(record)
-    return first if first in sites else min(sites, default=None)
+    return first if first in sites else successor or min(sites, default=None)
 
 
 def collect_field_tombstones(
@@ -222,11 +225,14 @@ def collect_field_tombstones(
         )
         return field_gc.gc_changes(present, applied) or None
 
-    changed_count = 0
+    changed_count, successor = 0, decisions.successor_of(records.list('site'))
     for record in records.gc.images_with_field_tombstones():
-        is_own = records.replicates or compacting_site(record, sites) == site
+        is_own = (
+            records.replicates
+            or compacting_site(record, sites, successor) == site
+        )
         if is_own and change(record):
-            # An edge site can substitute for the origin only in part.
+            # An edge origin may not remove every kind of tombstone.
             with contextlib.suppress(errors.WriteForbidden):
                 records.update('image', record.id, change)
                 changed_count += 1
@@ -257,7 +263,8 @@ def prune_siblings(
         if record is None or size <= codec.MAX_RECORD_BYTES:
             records.large.discard(key)
             continue
-        if compacting_site(record, sites) == site or (
+        successor = decisions.successor_of(records.list('site'))
+        if compacting_site(record, sites, successor) == site or (
             size > framing.RECORD_MAXIMUM and rng.random() < _PRUNE_PROBABILITY
         ):
             with contextlib.suppress(errors.WriteForbidden):
