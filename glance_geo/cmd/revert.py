@@ -18,6 +18,7 @@ _COLUMNS = (
     Column('Received', 'received_at', cells.relative_time),
     'Outcome',
     'Fields',
+    Column('Trashed As', 'trashed_as'),
 )
 
 
@@ -45,7 +46,8 @@ class SiteRevert(output.Lister):
 
     The agent also reverts the site's changes that arrive later from
     disconnected sites. The command is safe to run again, for example with an
-    earlier time. It exits with status 1 if a record could not be reverted.
+    earlier time. It exits with status 1 if a record could not be reverted, or
+    if the remaining sites lack the data of a deleted image.
     """
 
     examples = (
@@ -114,6 +116,7 @@ class SiteRevert(output.Lister):
                 units.moment(row.received_at),
                 str(row.outcome),
                 _changed_fields(row) if row.outcome == 'reverted' else [],
+                row.trashed_as,
             )
             for row in report.records
         ]
@@ -148,9 +151,23 @@ def _format_notes(site, report):
         if row.error:
             key = cells.Cell(row.key).human_readable()
             yield f'Cannot revert {key}: {row.error}.'
-    planted = {row.key for row in report.records if row.outcome == 'deleted'}
+        elif row.trashed_as:
+            key = cells.Cell(row.key).human_readable()
+            yield (
+                f'The data that site {site} uploaded to {key} is not trusted, '
+                f'so the revert moves it to the trash as {row.trashed_as}. '
+            ) + (
+                f'To use it, run "glance-geo trash restore {row.trashed_as}".'
+                if row.is_restorable
+                else 'No remaining site reports all of that data.'
+            )
+    explained = {
+        row.key
+        for row in report.records
+        if row.outcome == 'deleted' or row.error or row.trashed_as
+    }
     for replica in report.lost:
-        if f'image/{replica.image}' in planted:
+        if f'image/{replica.image}' in explained:
             continue
         image = cells.Cell(f'{replica.image} ({replica.name})')
         yield (

@@ -15,6 +15,7 @@ _COLUMNS = (
     Column('Project', 'owner'),
     Column('Size', 'size', cells.size),
     Column('Deleted By', 'deleted_by'),
+    Column('Restorable', 'restorable'),
     Column('Kept At', 'kept_at'),
     Column('Space Used', 'stored_bytes', cells.size),
     Column('Expires', 'expires_at', cells.relative_time),
@@ -22,11 +23,12 @@ _COLUMNS = (
 
 
 class TrashList(output.Lister):
-    """List deleted images that can still be restored.
+    """List the deleted images whose data is still stored.
 
     A deleted image stays in the trash for the number of days in the option
-    geo_trash_days, unless a core site deleted its own image. The space used is
-    the total of all sites, and includes chunks that other images share.
+    geo_trash_days. It is restorable if a site that is not draining reports a
+    complete replica, or if such sites report all shards. The space used is the
+    total of all sites, and includes chunks that other images share.
     """
 
     examples = ('trash list',)
@@ -42,11 +44,13 @@ class TrashList(output.Lister):
                 image.owner,
                 image.size,
                 image.deleted_by,
+                image.is_restorable,
                 sorted(image.stored),
                 sum(image.stored.values()),
                 units.moment(int(image.expires_at * 1_000_000)),
             )
             for image in trash.list_images(metadata.records(conf))
+            if image.stored
         ]
 
 

@@ -164,10 +164,11 @@ agent_opts = [
         min=0,
         help='Number of days for which this site keeps the record of a '
         'deleted object and the data of an image in the trash, counted from '
-        'the arrival of the deletion. Every deleted image enters the trash, '
-        'unless a core site deletes its own image. 0 disables the trash, so '
-        'that deletions by a stolen site cannot be reverted. Use the same '
-        'value at all sites.',
+        'the arrival of the deletion. Every deleted image that has data '
+        'enters the trash. A node that is short of space frees the data '
+        'earlier, unless another edge site deleted the image. 0 disables the '
+        'trash, so that no deletion can be undone. Use the same value at all '
+        'sites.',
     ),
     cfg.IntOpt(
         'deletion_alert_threshold',

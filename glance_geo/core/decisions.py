@@ -159,7 +159,10 @@ class Placement:
         decision = self._decide(site, sites, self.selected_replicas)
         if decision.required and not decision.shard or not decision.allowed:
             return decision
-        return prefetch.apply_request(decision, self.requests.get(site))
+        request = self.requests.get(site)
+        if self._image_info.trashed and not (request and request.drained):
+            return decision
+        return prefetch.apply_request(decision, request)
 
     def denial(self, site: str) -> str | None:
         """Return why a site may not store the image's data, or None if it may.
@@ -191,6 +194,12 @@ class Placement:
             self._zone(site),
             selection,
         )
+        if self._image_info.trashed and decision.allowed:
+            # Leases protect the data. Only a drain moves it.
+            shard = (
+                self.spread.shard(site) if selection and self.spread else None
+            )
+            return Decision(False, True, 'the image is in the trash', shard)
         if self._image_info.default_origin is not None:
             decision = dataclasses.replace(
                 decision,
@@ -239,7 +248,7 @@ class Placement:
         """
         return (
             replica_set_of(self._record)
-            if self._image_info.needs_replica_set
+            if self._image_info.needs_replica_set or self._image_info.trashed
             else None
         )
 
@@ -254,7 +263,7 @@ class Placement:
         selection = self.selected_replicas
         if (
             selection is None
-            or self._image_info.properties.get('geo_policy') != policy.SPREAD
+            or not self._image_info.may_have_shards
             # Ignore a selection that was made for another policy.
             or not 0 < selection.chunk_replicas <= len(selection.sites)
         ):
@@ -288,8 +297,8 @@ class Placement:
         :param sites: all member sites
         """
         properties = self._image_info.properties
-        if not self._image_info.needs_replica_set or not self.is_in_zones(
-            site
+        if self._image_info.trashed or not (
+            self._image_info.needs_replica_set and self.is_in_zones(site)
         ):
             return 1  # this replica does not substitute for a required one
         if self.selected_replicas is None:
@@ -392,15 +401,29 @@ def find_image(
     :raises RecordCorrupt, RecordTooNew: a record cannot be decoded
     """
     record = records.get('image', id)
-    found = find_by_manifest([record] if record else [], manifest)
-    if found is not None and found.ready:
+    found = record and read_image_info(record)
+    if found and found.ready and manifest in found.manifests:
         return found
-    return find_by_manifest(records.images_of(id), manifest)
+    return find_by_manifest(records, id, manifest)
+
+
+def deleting_edge_sites(records: RecordReader, *images: ImageInfo) -> set[str]:
+    """Return the edge sites that may have put images into the trash.
+
+    Such a site may be stolen, and may purge its own replica at any time.
+    Therefore no other site relies on its replica, or purges the images early.
+    """
+    return {
+        site
+        for image_info in images
+        for site in image_info.deleters
+        if not is_core_site(records, site)
+    }
 
 
 def must_keep(records: RecordReader, image_info: ImageInfo, site: str) -> bool:
     """Return True if a site is an image's home or a required replica site."""
-    return (
+    return not image_info.trashed and (
         image_info.home == site or decide(records, image_info, site).required
     )
 

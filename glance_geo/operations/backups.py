@@ -186,6 +186,7 @@ def create(
             else [
                 copy.image
                 for copy in retirement.find_sole_replicas(records, site, True)
+                if not copy.is_trashed
             ]
         ),
         saved.repaired if saved else (),

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.images.image_info import read_stored_image
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.replicas.lookup import is_complete, read_reports
 from glance_geo.core.site_info import SiteInfo
@@ -112,8 +112,9 @@ def _find_sole_replicas(
         site for site in read('site') if not membership.retired(site)
     )
     at_risk = []
-    for image_info in map(read_image_info, read('image')):
-        if not image_info.ready or not (
+    for record in read('image'):
+        image_info = read_stored_image(records, record)
+        if not (image_info.ready or image_info.trashed) or not (
             image_info.locations or image_info.files
         ):
             continue
@@ -125,8 +126,9 @@ def _find_sole_replicas(
         may_be_there = image_info.home == records.site or any(
             report.node == node and report.total_chunks for report in reports
         )
+        if image_info.trashed:
+            # The data may have been purged early.
+            may_be_there = is_complete(records, image_info, reports)
         if may_be_there and not is_complete(records, image_info, others):
-            at_risk.append(
-                SoleReplica(image_info.image, image_info.name, image_info.size)
-            )
+            at_risk.append(SoleReplica.of(image_info))
     return sorted(at_risk, key=lambda copy: copy.image)

@@ -80,7 +80,7 @@ def list_locations(
         if record.is_marker:
             continue
         # Include the trash. The agent releases expired images again.
-        image_info = read_image_info(record, 0, site)
+        image_info = read_image_info(record, 0)
         project = chunk_project(image_info, site_wide)
         is_upload = image_info.home == site and not _may_be_partial(
             records, image_info, node, nodes

@@ -55,7 +55,9 @@ class SiteRevert:
         self._site = site
         self._since_us = since_us
         self._keeps_site = keeps_site
-        self._recovery = Recovery(records, records.site)
+        self._recovery = Recovery(
+            records, records.site, () if keeps_site else [site]
+        )
 
     def preview(
         self, progress: ProgressReporter = ignore_progress
@@ -71,14 +73,19 @@ class SiteRevert:
         # The site may have claimed to have seen future writes of the current
         # incarnation, which other sites would then discard.
         records.rollbacks.renew_incarnation()
-        if self._keeps_site:
-            return self._revert(False, progress)
-        if not membership.retired(records.get('site', self._site)):
-            # A thief could have withheld the site's record from the start.
-            records.update('site', self._site, lambda present: {})
-            retirement.retire(records, self._site, records.site, force=True)
-        self._recovery.keep_reverting(self._site, self._since_us)
-        return self._revert(False, progress)
+        # The agent reverts concurrently, and discards the entries of the log.
+        planned = list(self._recovery.revert(self._site, self._since_us, True))
+        if not self._keeps_site:
+            if not membership.retired(records.get('site', self._site)):
+                # A thief could have withheld the site's record from the start.
+                records.update('site', self._site, lambda present: {})
+                retirement.retire(
+                    records, self._site, records.site, force=True
+                )
+            self._recovery.keep_reverting(self._site, self._since_us)
+        report = self._revert(False, progress)
+        rows = {row.key: row for row in (*planned, *report.records)}
+        return dataclasses.replace(report, records=list(rows.values()))
 
     def _revert(
         self, dry_run: bool, progress: ProgressReporter

@@ -12,18 +12,20 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import ImageInfo, read_image_info
+from glance_geo.core.images.image_info import ImageInfo, read_stored_image
 from glance_geo.core.placement import defaults, policy
 from glance_geo.core.records import authority, clock, image_fields, trash
 from glance_geo.core.records.collisions import MOVED_FROM
 from glance_geo.core.records.families import LOCATIONS, PROPERTIES
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.core.replicas import lookup
 from glance_geo.core.roles import Role
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership
-from glance_geo.replication.replicas.trash import stored_bytes
+from glance_geo.replication.cluster.trashed_data import (
+    find_data,
+    remaining_sites,
+)
 
 if TYPE_CHECKING:
     from glance_geo.db.api import DataAPI
@@ -34,12 +36,13 @@ IsLocal = Callable[[ImageInfo], bool]
 
 @dataclasses.dataclass(frozen=True)
 class TrashedImage:
-    """A deleted image that is still in the trash and can be restored.
+    """A deleted image that is in the trash.
 
     :ivar size: image size in bytes
     :ivar expires_at: expected end of the trash period, in seconds since 1970
     :ivar deleted_by: the site that deleted the image
     :ivar stored: bytes of the image that each site keeps
+    :ivar is_restorable: all data was found, and the image was not restored yet
     """
 
     id: str
@@ -50,6 +53,7 @@ class TrashedImage:
     home: str | None
     deleted_by: str
     stored: Mapping[str, int]
+    is_restorable: bool
 
 
 def may_manage(records: RecordStore, home: str | None) -> bool:
@@ -76,17 +80,22 @@ def _require_trashed(
 
 
 def list_images(records: RecordStore) -> Iterator[TrashedImage]:
-    """Yield the deleted images that can still be restored."""
-    sites = list(records.list('site'))
+    """Yield the images in the trash, even if no site reports their data."""
+    members = [
+        site for site in records.list('site') if not membership.retired(site)
+    ]
+    remaining = remaining_sites(records)
     for record in records.walk('image.deleted'):
-        receipt = trash.receipt_of(record)
-        if receipt and trash.is_kept(record, records.trash_since_us):
-            values = resolved_values(record)
+        image_info = read_stored_image(records, record)
+        if image_info.trashed and (receipt := trash.receipt_of(record)):
+            found = usable = find_data(records, image_info, members)
+            if remaining != members:
+                usable = find_data(records, image_info, remaining)
             yield TrashedImage(
                 record.id,
-                values.get('name'),
-                values.get('owner'),
-                (values.get('data') or {}).get('size'),
+                image_info.name,
+                image_info.owner,
+                image_info.size,
                 (
                     records.now_us()
                     + receipt.observed_us
@@ -95,7 +104,8 @@ def list_images(records: RecordStore) -> Iterator[TrashedImage]:
                 / 1e6,
                 authority.origin_of(record),
                 receipt.site,
-                stored_bytes(records, record, sites),
+                found.stored,
+                bool(usable.sources) and not _is_restored(records, record),
             )
 
 
@@ -146,16 +156,18 @@ def restore(data_api: 'DataAPI', image: str, is_local: IsLocal) -> Record:
 
     records = data_api.records
     record = _require_trashed(records, image, records.get('image', image))
-    image_info = read_image_info(record, 0)
+    image_info = read_stored_image(records, record)
     if not image_info.manifests and not image_info.files:
         raise errors.ConfigurationInvalid(
             f'image {image} cannot be restored: it has no data in a geo or '
             'IPFS store'
         )
-    new_id = _make_restored_id(records, record)
-    origin, image_info, home = _choose_source(
-        records, record, image_info, is_local
-    )
+    new_id = _restored_id(record)
+    if _is_restored(records, record):
+        raise errors.ConfigurationInvalid(
+            f'image {image} was already restored as {new_id}'
+        )
+    origin, image_info, home = _choose_source(records, image_info, is_local)
     fields = _restored_fields(records, record, image_info, home)
     administrator = RequestContext(is_admin=True, overwrite=False)
     fields |= data_api.placement.derive_changes(
@@ -170,10 +182,7 @@ def restore(data_api: 'DataAPI', image: str, is_local: IsLocal) -> Record:
 
 
 def _choose_source(
-    records: RecordStore,
-    deleted: Record,
-    image_info: ImageInfo,
-    is_local: IsLocal,
+    records: RecordStore, image_info: ImageInfo, is_local: IsLocal
 ) -> tuple[str, ImageInfo, str]:
     """Choose the locations to restore, and the home of the new image.
 
@@ -202,66 +211,41 @@ def _choose_source(
                 if location.image == origin
             ),
         )
-        home = (
-            records.site
-            if trash.is_kept(deleted, 0, records.site) and is_local(candidate)
-            else _find_source_site(records, deleted, candidate)
-        )
-        if home is not None:
+        if is_local(candidate):
+            return origin, candidate, records.site
+        if sources := find_data(
+            records, candidate, remaining_sites(records)
+        ).sources:
+            # The home never evicts, so prefer a site that has not deleted it.
+            home = min(
+                sources,
+                key=lambda site: (
+                    site != records.site,
+                    site in candidate.deleters,
+                    site,
+                ),
+            )
             return origin, candidate, home
     raise errors.ConfigurationInvalid(
         f'image {image_info.image} cannot be restored: no site reports a '
-        'complete replica of its data. If a disconnected or drained site '
-        'has one, reconnect that site or cancel its drain'
+        'complete replica of its data, and shards are missing too. If a '
+        'disconnected or drained site has the data, reconnect that site or '
+        'cancel its drain'
     )
 
 
-def _find_source_site(
-    records: RecordStore, deleted: Record, image_info: ImageInfo
-) -> str | None:
-    """Return a site that reports having an image's data, preferring this
-    site.
-    """
-    # A drained site may have been switched off since its last report.
-    sites = [
-        site
-        for site in records.list('site')
-        if not membership.retired(site)
-        and not membership.leaving(site)
-        and trash.is_kept(deleted, 0, site.id)
-    ]
-    reports = [
-        stored.report
-        for stored in lookup.read_reports(
-            records, image_info, membership.nodes_at(sites)
-        )
-    ]
-    complete = {report.site for report in reports if report.is_complete}
-    if complete:
-        return min(complete, key=lambda site: (site != records.site, site))
-    return (
-        records.site
-        if lookup.has_enough_shards(records, image_info, reports)
-        else None
-    )
-
-
-def _make_restored_id(records: RecordStore, record: Record) -> str:
+def _restored_id(record: Record) -> str:
     """Return the ID for the restored image.
 
     The ID is derived from the deletion, so that an image is restored only
     once.
     """
-    new_id = str(
-        uuid.uuid5(
-            uuid.NAMESPACE_OID, f'{record.id} {trash.claimed_time(record)}'
-        )
-    )
-    if records.get('image', new_id) is not None:
-        raise errors.ConfigurationInvalid(
-            f'image {record.id} was already restored as {new_id}'
-        )
-    return new_id
+    name = f'{record.id} {trash.claimed_time(record)}'
+    return str(uuid.uuid5(uuid.NAMESPACE_OID, name))
+
+
+def _is_restored(records: RecordStore, record: Record) -> bool:
+    return any(records.states([f'image/{_restored_id(record)}']))
 
 
 def _restored_fields(

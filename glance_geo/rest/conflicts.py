@@ -61,6 +61,9 @@ _TRASHED = all_of(
     owner=or_null(text('ID of the project that owns the image.')),
     size=or_null(integer('Size of the image in bytes.')),
     deleted_by=text('Site that deleted the image.'),
+    restorable=flag(
+        'Whether all data was found, and the image was not restored yet.'
+    ),
     kept_at=array('Sites that keep data of the image.'),
     stored_bytes=integer('Bytes that those sites store for the image.'),
     expires_at=text('Time at which the image is deleted permanently.'),
@@ -234,7 +237,7 @@ def resolve_conflict(call: Call) -> Document:
 def list_trash(call: Call) -> Document:
     """List the images in the trash.
 
-    A deleted image enters the trash unless a core site deleted its own image.
+    The list omits an image if no site reports any of its data.
     """
     items = (
         {
@@ -243,11 +246,13 @@ def list_trash(call: Call) -> Document:
             'owner': image.owner,
             'size': image.size,
             'deleted_by': image.deleted_by,
+            'restorable': image.is_restorable,
             'kept_at': sorted(image.stored),
             'stored_bytes': sum(image.stored.values()),
             'expires_at': units.moment(int(image.expires_at * 1_000_000)),
         }
         for image in trash.list_images(_data_api(call).records)
+        if image.stored
     )
     return call.page('trash', items, 'id')
 

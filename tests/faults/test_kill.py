@@ -17,7 +17,7 @@ from glance_geo.core import errors
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support import disks
 from tests.support.chunks import data_of, get, put
-from tests.support.labs import Client, Lab, collect, figures, wait
+from tests.support.labs import Client, Lab, collect, empty_trash, figures, wait
 
 SITES = ('paris', 'rennes')
 disk = disks.disk  # a fixture
@@ -117,6 +117,7 @@ def reclaim(lab, acknowledged):
         # Uploads that were killed leave images that are still "saving", as
         # with any Glance store.
         assert paris.delete(image).status_code == 204
+    empty_trash(lab, 'paris')
     for site in SITES:
         wait(lambda s=site: leftovers(lab, s) == 0, 60)
         # Stopping glance-api releases the packs that it keeps open for

@@ -5,7 +5,6 @@ import subprocess
 
 import pytest
 
-from tests.support import geo_api
 from tests.support.labs import wait
 from tests.support.users import LONG_WAIT, User
 
@@ -69,13 +68,6 @@ def test_conflicts_and_trash_from_a_partition_are_resolved(keystone_lab):
     admin = User(keystone_lab, 'admin')
     paris, nantes = admin.at['paris'], admin.at['nantes']
     renamed, deleted = admin.image('renamed'), admin.image('deleted')
-    # Paris frees its replica when it deletes the image.
-    assert nantes.read(deleted).content == b'data'
-    wait(
-        lambda: (
-            geo_api.replicas(paris, deleted)['nantes']['state'] == 'complete'
-        )
-    )
     keystone_lab.isolate('nantes')
     paris.set(renamed, name='by paris')
     paris.delete(deleted)

@@ -71,10 +71,8 @@ def trash(lab, sites, image):
     """Delete an image at paris while the disconnected nantes changes it."""
     paris, rennes, nantes = sites
     nantes.wait_active(image)
-    before = figures(lab, 'paris').images
     lab.isolate('nantes')
     assert paris.delete(image).status_code == 204
-    wait(lambda: figures(lab, 'paris').images < before)
     nantes.set(image, note='still in use')
     lab.heal()
     for user in sites:
@@ -103,16 +101,6 @@ def test_p8_a_restored_image_keeps_its_data_at_another_site(lab, sites, rng):
         assert user.read(restored).content == data
 
 
-def test_p8_an_image_that_no_site_has_is_not_restored(lab, sites):
-    paris, rennes, _ = sites
-    image = paris.create(data=b'only at paris')
-    rennes.wait_active(image)
-    wait(lambda: has_replica(rennes, image, 'paris'), 60)
-    trash(lab, sites, image)
-    refusal = geo_api.ask(paris, f'POST /trash/{image}/restore', {}, 409)
-    assert 'no site reports a complete replica' in refusal
-
-
 def test_p8_a_download_survives_deletion_and_garbage_collection(
     lab, sites, rng
 ):
@@ -125,6 +113,7 @@ def test_p8_a_download_survives_deletion_and_garbage_collection(
         pieces = answer.iter_bytes()
         first = next(pieces)
         assert paris.delete(image).status_code == 204
+        purge(lab, 'paris', image)
         collect(lab, 'paris')
         ask_agent(lab, 'paris', '/compact')
         assert figures(lab, 'paris').images < before.images

@@ -2,7 +2,7 @@
 """Glance requests that make several metadata writes, cut off after each one.
 
 After every crash, the image can be listed, shown and deleted, an active image
-can be downloaded, and deleting it frees its data.
+can be downloaded, and purging it frees its data.
 """
 
 import contextlib
@@ -16,6 +16,7 @@ from tests.support.labs import (
     Client,
     Lab,
     collect,
+    empty_trash,
     figures,
     restart_with,
     wait,
@@ -114,6 +115,7 @@ def check_and_delete(user, image):
 
 
 def wait_until_freed(lab):
+    empty_trash(lab, 'paris')
     wait(
         lambda: collect(lab, 'paris') and not figures(lab, 'paris').chunks, 60
     )

@@ -35,6 +35,7 @@ def test_a_site_with_only_an_ipfs_store(tmp_path):
         )
         assert shown.returncode == 1 and 'type geo' in shown.stderr
         assert lyon.delete(image).status_code == 204
+        command(lab, 'lyon', 'glance-geo', 'trash', 'purge', image)
         wait(lambda: not of(lab, 'metz', image))
     finally:
         lab.down()

@@ -156,6 +156,7 @@ def test_a_node_that_is_down_is_one_clear_error(lab, paris, rennes, healed):
     geo_image = paris.create(data=b'in the chunk store')
     assert paris.read(geo_image).content == b'in the chunk store'
     assert paris.delete(image).status_code == 204
+    command(lab, 'paris', 'glance-geo', 'trash', 'purge', image)
     lab.start('paris', 'ipfs')
     wait(
         lambda: (
@@ -212,11 +213,13 @@ def test_p8_two_images_of_one_cid(lab, paris):
     rows = of(lab, 'paris', first) + of(lab, 'paris', second)
     assert len(rows) == 2 and len({row['cid'] for row in rows}) == 1
     assert paris.delete(first).status_code == 204
+    purge(lab, 'paris', first)
     wait(lambda: not of(lab, 'paris', first))
     command(lab, 'paris', 'glance-geo', 'ipfs', 'gc')
     assert paris.read(second).content == data
     assert all(row['pinned'] for row in of(lab, 'paris', second))
     assert paris.delete(second).status_code == 204
+    purge(lab, 'paris', second)
     wait(lambda: not of(lab, 'paris', second))
     freed = geo_json(lab, 'paris', 'ipfs', 'gc')
     assert freed[0]['freed_bytes'] > 2_900_000
@@ -239,7 +242,6 @@ def test_p4_ipfs_data_is_restored_after_a_delete_update_conflict(
     )
     command(lab, 'rennes', 'glance-geo', 'ipfs', 'gc')
     assert of(lab, 'rennes', image)
-    # Paris has no pin any more, and relies on the report of rennes.
     wait(lambda: image in command(lab, 'paris', 'glance-geo', 'trash', 'list'))
     fresh = command(
         lab,

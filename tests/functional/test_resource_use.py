@@ -13,7 +13,14 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from geolab import processes
 
-from tests.support.labs import Client, collect, figures, serve, wait
+from tests.support.labs import (
+    Client,
+    collect,
+    empty_trash,
+    figures,
+    serve,
+    wait,
+)
 from tests.support.polling import poll
 
 pytestmark = pytest.mark.long
@@ -108,6 +115,7 @@ def run_cycle(lab, cycle):
     )
     for image in images:
         assert home.delete(image).status_code == 204
+    empty_trash(lab, home.site)
     wait(lambda: not remote.listed())
     for site in SITES:
         wait(lambda site=site: is_empty(site), 120, f'{site} still has chunks')

@@ -7,18 +7,19 @@ import pytest
 from geolab import uploads
 from glance.context import get_admin_context
 
-from glance_geo.core import errors, health
-from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.records import deletion_markers
-from glance_geo.core.records.record import REMOVED, DeletionReceipt, Keepers
+from glance_geo.core import decisions, errors, health
+from glance_geo.core.images.image_info import read_stored_image
+from glance_geo.core.records import codec, deletion_markers
+from glance_geo.core.records.record import REMOVED, DeletionReceipt
 from glance_geo.core.records.trash import is_kept
+from glance_geo.core.replicas.model import Replica
 from glance_geo.db import api
 from glance_geo.operations import referenced_data, trash
 from glance_geo.replication.cluster.recovery import Recovery
 from glance_geo.replication.replicas.maintenance import InterruptedDeletions
 from glance_geo.replication.runtime.clock import SystemClock
 from tests.support.callers import ADMIN
-from tests.support.conflicts import ID, delayed_deletion, scrub
+from tests.support.conflicts import ID, delayed_deletion
 from tests.support.observed_time import observe
 from tests.support.signed_sites import (
     DELETION,
@@ -47,63 +48,48 @@ def delete(cloud, site):
 
 
 def keepers(cloud):
+    """Return the sites that keep whatever data they have of the image."""
     return {
         site
         for site, records in cloud.items()
-        if read_image_info(
-            records.get('image', ID), records.trash_since_us, site
-        ).manifests
+        if read_stored_image(records, records.get('image', ID)).manifests
     }
+
+
+def deleting_edge_sites(records):
+    image_info = read_stored_image(records, records.get('image', ID))
+    return decisions.deleting_edge_sites(records, image_info)
 
 
 def glance(records):
     return api.DataAPI(records, api.NoAgent())
 
 
-@pytest.mark.parametrize(
-    'home, deleter, expected',
-    [
-        ('paris', 'paris', ()),
-        ('paris', 'lille', ['paris']),
-        ('paris', STOLEN, ['paris']),
-        ('rennes', 'paris', ['rennes']),
-        ('rennes', STOLEN, ['rennes']),
-        (STOLEN, STOLEN, HONEST),
-    ],
-)
-def test_p10_the_home_and_the_deleter_select_the_keepers(
-    cloud, home, deleter, expected
-):
+@pytest.mark.parametrize('home', ['paris', 'rennes', STOLEN])
+@pytest.mark.parametrize('deleter', ['paris', STOLEN])
+def test_p10_every_site_keeps_a_deleted_image(cloud, home, deleter):
     create(cloud, home)
     delete(cloud, deleter)
-    assert keepers(cloud) == {*expected}
+    assert keepers(cloud) == {*cloud}
     for site, records in cloud.items():
-        rebuilt = [*referenced_data.list_locations(records, site, site, False)]
-        assert bool(rebuilt) == (site in expected)
+        assert deleting_edge_sites(records) == {deleter} - {'paris'}
+        assert [*referenced_data.list_locations(records, site, site, False)]
         observe(records, TRASH_DAYS + 0.1)
     assert not keepers(cloud)
 
 
-@pytest.mark.parametrize(
-    'state', [{'leaving': True}, {'retired': {'by': 'paris'}}]
-)
-def test_p10_all_sites_keep_an_image_whose_home_has_left(cloud, state):
-    create(cloud, 'rennes')
-    writer = 'rennes' if 'leaving' in state else 'paris'
-    cloud.write(writer, 'rennes', state, 'site')
-    cloud.sync()
+def test_p10_a_concurrent_deletion_by_a_core_site_hides_no_edge_site(cloud):
+    create(cloud, 'paris')
+    uploads.delete(cloud['paris'], ID)
     delete(cloud, STOLEN)
-    assert keepers(cloud) == {*cloud}
+    for site in HONEST:
+        assert deleting_edge_sites(cloud[site]) == {STOLEN}
 
 
-@pytest.mark.parametrize('is_separate', [False, True])
-def test_p10_a_handover_does_not_release_the_replicas(cloud, is_separate):
-    create(cloud, STOLEN)
-    cloud.write(STOLEN, ID, {'home': 'paris'})
-    if is_separate:
-        cloud.sync()
-    delete(cloud, STOLEN)
-    assert keepers(cloud) >= {*HONEST}
+@pytest.mark.parametrize('keepers', ['none', 'home', 'others', 'all'])
+def test_a_receipt_of_release_0_9_is_readable(keepers):
+    receipt = codec._decode_receipt([1, 'paris', keepers, True, False])
+    assert receipt == DeletionReceipt(1, 'paris', True, False)
 
 
 @pytest.mark.parametrize('home', ['paris', STOLEN])
@@ -112,11 +98,11 @@ def test_p10_a_false_name_or_receipt_releases_nothing(cloud, home, writer):
     create(cloud, home)
     thief, original = Thief(cloud), cloud.signed('paris', ID)
     deletion = {**DELETION, 'seen': original.context, 'by': 'paris'}
-    receipt = DeletionReceipt(1, 'paris', Keepers.NONE, False, True)
+    receipt = DeletionReceipt(1, 'paris', False, True)
     state = thief.changed(original, {'deletion': deletion}, writer)
     for forged in thief.forgeries(state):
         thief.send(dataclasses.replace(forged, receipt=receipt))
-    assert keepers(cloud) >= ({*HONEST} if home == STOLEN else {home})
+    assert keepers(cloud) >= {*HONEST}
     listed = trash.list_images(cloud['paris'])
     assert [i.deleted_by for i in listed] == [STOLEN] * (writer == STOLEN)
     assert cloud.signed('paris', ID).receipt is None
@@ -127,7 +113,8 @@ def test_p10_an_old_purge_or_a_rewritten_deletion_releases_nothing(cloud):
     receipts = set()
     for site in (STOLEN, STOLEN, 'paris'):
         delete(cloud, site)
-        assert keepers(cloud) == {'paris'}
+        assert keepers(cloud) == {*cloud}
+        assert deleting_edge_sites(cloud['paris']) == {STOLEN}
         receipts.add(cloud['paris'].get('image', ID).receipt)
     assert len(receipts) == 1
 
@@ -142,7 +129,7 @@ def test_p10_completing_a_deletion_does_not_adopt_it(cloud, home):
         paris.get('image', ID), None
     )
     cloud.sync(*HONEST)
-    assert keepers(cloud) >= ({*HONEST} if home == STOLEN else {home})
+    assert keepers(cloud) >= {*HONEST}
     (image,) = trash.list_images(cloud['nantes'])
     assert image.deleted_by == STOLEN
 
@@ -150,6 +137,13 @@ def test_p10_completing_a_deletion_does_not_adopt_it(cloud, home):
 def test_p10_a_scrub_destroys_nothing_and_does_not_outlast_a_revert(cloud):
     create(cloud, 'paris')
     paris = cloud['paris']
+    report = Replica(ID, 'paris', 'paris/paris', (b'm' * 32).hex(), 1, 1, 1)
+    cloud.write(
+        'paris',
+        f'{ID}.paris/paris',
+        {'holding': report.to_document()},
+        'holding',
+    )
     before, since = cloud.values('paris', ID), paris.now_us()
     delayed_deletion(glance(cloud[STOLEN]))
     cloud.sync()
@@ -157,7 +151,13 @@ def test_p10_a_scrub_destroys_nothing_and_does_not_outlast_a_revert(cloud):
         get_admin_context(show_deleted=True),
         {'deleted': True, 'status': 'pending_delete'},
     )
-    scrub(glance(cloud['lille']))
+    # This scrubber read its list of images earlier.
+    lille, context = (
+        glance(cloud['lille']),
+        get_admin_context(show_deleted=True),
+    )
+    lille.image_location_delete(context, ID, 1, 'deleted')
+    lille.image_update(context, ID, {'status': 'deleted'})
     cloud.revert(since).run()
     cloud.sync(*HONEST)
     assert 'paris' in keepers(cloud)
@@ -185,12 +185,11 @@ def test_p10_a_tombstone_ages_by_local_time(cloud, kind):
         observe(rennes, TRASH_DAYS + 0.1)
 
 
-def test_the_home_keeps_an_image_that_has_lost_its_receipt(cloud):
+def test_an_image_that_has_lost_its_receipt_is_in_the_trash(cloud):
     create(cloud, 'paris')
     glance(cloud['rennes']).image_destroy(ADMIN, ID)
     record = cloud['rennes'].get('image', ID).content
-    since = cloud['paris'].trash_since_us
-    assert [s for s in cloud if is_kept(record, since, s)] == ['paris']
+    assert is_kept(record, cloud['paris'].trash_since_us)
 
 
 def test_p10_only_a_core_site_purges_at_other_sites(cloud):

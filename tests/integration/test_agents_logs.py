@@ -105,7 +105,7 @@ def test_p9_a_replica_logs_two_lines_and_its_deletion_one(cloud, logged):
     cloud.sleep(60)
     assert len(logged(image, 'is being fetched for placement, from')) == 2
     assert len(logged(image, 'is complete', 'bytes received from')) == 2
-    assert len(logged(image, 'was deleted')) == 3
+    assert len(logged(image, 'is in the trash')) == 3
     assert len(logged(image)) == before + 7
 
 

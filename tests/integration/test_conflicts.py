@@ -8,10 +8,6 @@ import json
 import pytest
 
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.records.resolution import (
-    conflicting_deletion_time,
-    resolved_values,
-)
 from glance_geo.db import api
 from glance_geo.db.calls import rows
 from tests.support.callers import ADMIN
@@ -127,66 +123,27 @@ def test_p4_imports_on_both_sides_of_a_partition_do_not_conflict(cloud):
 
 
 # -- deletions --------------------------------------------------------------
-@pytest.fixture
-def stored():
-    """The data APIs of two sites that have an active image."""
-    sites = [api.load('memory://', site=name) for name in ('paris', 'rennes')]
-    sites[0].image_create(
+@pytest.mark.parametrize('is_concurrent', [False, True])
+def test_p8_the_scrubber_waits_for_the_end_of_the_trash_period(is_concurrent):
+    paris, rennes = sites = [
+        api.load('memory://', site=name, trash_days=7)
+        for name in ('paris', 'rennes')
+    ]
+    paris.image_create(
         ADMIN, {'id': ID, 'status': 'active', 'locations': [location(GEO)]}
     )
     merge_all(*sites)
-    return sites
-
-
-def test_a_deletion_with_a_concurrent_update_keeps_data_in_the_trash(stored):
-    paris, rennes = stored
-    (row,) = paris.image_get(ADMIN, ID)['locations']
-    paris.image_location_delete(ADMIN, ID, row['id'], 'deleted')
-    paris.image_destroy(ADMIN, ID)
-    assert conflicting_deletion_time(paris.records.get('image', ID)) is None
-    rennes.image_update(ADMIN, ID, {'name': 'still in use'})
-    merge_all(paris, rennes)
-    for data_api in stored:
-        record = data_api.records.get('image', ID)
-        assert resolved_values(record)['deletion']['deleted']
-        assert read_image_info(record, record.receipt.at_us - 1).manifests
-        assert read_image_info(record, record.receipt.at_us + 1).deleted
-
-
-def test_p8_a_scrubbed_image_is_not_in_the_trash(stored):
-    """The scrubber's write follows the deletion, so it is not a conflict."""
-    paris, rennes = stored
     delayed_deletion(paris)
-    merge_all(paris, rennes)
-    for data_api in stored:
-        assert not read_image_info(data_api.records.get('image', ID)).deleted
-    # Both sites scrub the image concurrently.
-    scrub(paris)
-    scrub(rennes)
-    for data_api in stored:
-        assert not trashed(data_api)
-    merge_all(paris, rennes)
-    for data_api in stored:
-        assert not trashed(data_api)
-
-
-@pytest.mark.parametrize('met', ['before', 'between', 'after'])
-def test_p4_a_scrubbed_image_with_a_concurrent_update_is_in_the_trash(
-    stored, met
-):
-    """The change arrives before, during or after the local scrub."""
-    paris, rennes = stored
-    delayed_deletion(paris)
-    rennes.image_update(ADMIN, ID, {'name': 'still in use'})
-    if met == 'before':
-        merge_all(paris, rennes)
-        scrub(paris)
-        scrub(rennes)
-    elif met == 'between':
-        scrub(paris)
-    else:
-        scrub(paris)
-        paris.image_tag_set_all(ADMIN, ID, ['late'])
-    merge_all(paris, rennes)
-    for data_api in stored:
+    if is_concurrent:
+        rennes.image_update(ADMIN, ID, {'name': 'still in use'})
+    merge_all(*sites)
+    for data_api in sites:
         assert trashed(data_api)
+        with pytest.raises(ValueError, match='not enough values'):
+            scrub(data_api)
+        data_api.records.trash_period_us = 0
+        assert not read_image_info(data_api.records.get('image', ID)).deleted
+        scrub(data_api)
+    merge_all(*sites)
+    for data_api in sites:
+        assert read_image_info(data_api.records.get('image', ID)).deleted

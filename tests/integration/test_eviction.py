@@ -181,6 +181,7 @@ def test_unreferenced_data_is_compacted_without_eviction(cloud, rng):
     image = create_and_read(cloud, paris, DATA, rennes)
     garbage = rennes.images.create(rng.randbytes(MB))
     rennes.images.delete(garbage)
+    rennes.run('trash', 'purge', garbage)
     rennes.run('store', 'gc')
     rennes.restart(geo_store_size_limit=2)
     rennes.run('store', 'gc', '--compact')

@@ -2,7 +2,7 @@
 """The rules that the product is known to break, with an example of each.
 
 Random histories ignore these rules. Each example is a strict expected failure,
-so the change that fixes a fault must also remove its entry.
+so the change that fixes a fault must move its entry to ``FIXED_FAULTS``.
 """
 
 from tests.model.history import History, Step
@@ -24,25 +24,6 @@ def _history(seed, *steps):
 _ON_DEMAND, _QUEUED, _THREE_REPLICAS, _EVERYWHERE = 2, 5, 7, 19
 
 KNOWN_FAULTS = {
-    # Each of the three sites expects another one to keep the data.
-    'a deleted image is in the trash': _history(
-        _THREE_REPLICAS, ('create', 'rennes'), ('delete', 'rennes')
-    ),
-    # "site leave" does not hand over the replicas of images in the trash.
-    'an image in the trash can be restored': _history(
-        _ON_DEMAND,
-        ('create', 'paris'),
-        ('delete', 'rennes'),
-        ('leave', 'paris'),
-    ),
-    # "site revert" and "trash restore" report success without any data.
-    'a restore finds the data': _history(
-        _QUEUED,
-        ('create', 'rennes'),
-        ('upload', 'nantes'),
-        ('delete', 'nantes'),
-        ('revert', 'nantes'),
-    ),
     # The traffic counters of a retired site and the pause of a deleted image
     # remain.
     'P9: "transfer list" forgets what was removed': _history(
@@ -51,5 +32,24 @@ KNOWN_FAULTS = {
     # "audit" contacts a retired site that is still in the option "peers".
     'P9: "audit" forgets what was removed': _history(
         _ON_DEMAND, ('retire', 'nantes')
+    ),
+}
+
+FIXED_FAULTS = {
+    'a deleted image is in the trash': _history(
+        _THREE_REPLICAS, ('create', 'rennes'), ('delete', 'rennes')
+    ),
+    'an image in the trash can be restored': _history(
+        _ON_DEMAND,
+        ('create', 'paris'),
+        ('delete', 'rennes'),
+        ('leave', 'paris'),
+    ),
+    'a restore finds the data': _history(
+        _QUEUED,
+        ('create', 'rennes'),
+        ('upload', 'nantes'),
+        ('delete', 'nantes'),
+        ('revert', 'nantes'),
     ),
 }

@@ -8,7 +8,7 @@ from glance_geo.replication.cluster import retirement
 from glance_geo.replication.placement.drain import DrainController
 from tests.model import history
 from tests.model.history import History, Step
-from tests.model.known_faults import KNOWN_FAULTS, NODES
+from tests.model.known_faults import FIXED_FAULTS, KNOWN_FAULTS, NODES
 from tests.model.ledger import Violation
 from tests.support.tiers import variants
 
@@ -34,6 +34,11 @@ def test_a_known_fault_is_fixed(rule):
     if getattr(failure, 'rule', None) == rule:
         raise failure
     assert failure is None
+
+
+@pytest.mark.parametrize('rule', FIXED_FAULTS)
+def test_a_fixed_fault_stays_fixed(rule):
+    history.run(FIXED_FAULTS[rule], KNOWN_FAULTS)
 
 
 def test_a_seed_determines_the_run():

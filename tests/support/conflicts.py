@@ -4,7 +4,7 @@
 import pytest
 from glance.context import get_admin_context
 
-from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.images.image_info import read_stored_image
 from glance_geo.db import api
 from tests.support.callers import ADMIN
 
@@ -48,8 +48,7 @@ def scrub(data_api):
 
 
 def trashed(data_api):
-    """Return whether a site keeps the data of the deleted image."""
-    records = data_api.records
-    return not read_image_info(
-        records.get('image', ID), 0, records.site
-    ).deleted
+    """Return whether the image is in a site's trash."""
+    return read_stored_image(
+        data_api.records, data_api.records.get('image', ID)
+    ).trashed

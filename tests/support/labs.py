@@ -201,6 +201,10 @@ def purge(lab, site, image):
     command(*trash, 'purge', image)
 
 
+def empty_trash(lab, site):
+    command(lab, site, 'glance-geo', 'trash', 'purge', '--all')
+
+
 def restart_with(lab, site, role, setup):
     """Restart a Python service of a site, and run test code in it first.
 

@@ -15,12 +15,12 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
+from glance_geo.core.replicas.eviction import EvictionCandidate, EvictionKind
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import leases
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.runtime.runtime import Runtime
-from glance_geo.store.chunks.references import COPY, Reference
 from tests.support.interleaving import CachedRecords, every_order, step
 
 IMAGE = '11111111-2222-3333-4444-555555555555'
@@ -82,7 +82,7 @@ class Store(LocalChunks):
     def lease(self, replicas, node):
         assert self.has
 
-    def drop_replica(self, image, manifest):
+    def drop_replica(self, image, manifest, uploads):
         self.has = False
 
 
@@ -111,7 +111,7 @@ class Node:
         ]
 
     def evict(self):
-        copy = Reference(IMAGE, MANIFEST, COPY)
+        copy = EvictionCandidate(EvictionKind.CACHED, IMAGE, MANIFEST)
         try:
             self.evictor.evict(copy)
         except errors.ImageDataUnavailable:

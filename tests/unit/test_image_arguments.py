@@ -54,16 +54,14 @@ def create_conflict(sites, image_id):
 
 
 def create_trashed_image(sites, image_id):
-    paris, rennes = sites
+    paris, _ = sites
     create_image(sites, image_id)
     url = f'geo://geo/{image_id}/{"a" * 64}/{"0" * 16}/k1.{"b" * 64}'
     paris.image_location_add(
         ADMIN, image_id, {'url': url, 'metadata': {}, 'status': 'active'}
     )
-    merge_all(*sites)
+    paris.image_update(ADMIN, image_id, {'status': 'active'})
     paris.image_destroy(ADMIN, image_id)
-    rennes.image_update(ADMIN, image_id, {'min_ram': 1})
-    merge_all(*sites)
 
 
 def test_a_conflict_is_shown_and_resolved_by_name(sites):

@@ -163,7 +163,7 @@ class Store(LocalChunks):
     def mark_partial(self, image, manifest):
         pass
 
-    def drop_replica(self, image, manifest):
+    def drop_replica(self, image, manifest, uploads):
         self.chunks.pop(image, None)
 
 

@@ -17,11 +17,11 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.placement.shards import Shard, sites_for_chunk
+from glance_geo.core.replicas.eviction import EvictionCandidate, EvictionKind
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import leases
 from glance_geo.replication.replicas.eviction import Evictor
-from glance_geo.store.chunks.references import COPY, Reference
 from tests.support.interleaving import CachedRecords, every_order, step
 from tests.unit.test_eviction_interleavings import (
     IMAGE,
@@ -79,7 +79,7 @@ class Store(LocalChunks):
     def mark_partial(self, image, manifest):
         pass
 
-    def drop_replica(self, image, manifest):
+    def drop_replica(self, image, manifest, uploads):
         self.chunks.clear()
 
 
@@ -145,7 +145,9 @@ class Node:
     def hear_and_evict(self):
         self.hear()
         with contextlib.suppress(errors.ImageDataUnavailable):
-            self.evictor.evict(Reference(IMAGE, MANIFEST, COPY))
+            self.evictor.evict(
+                EvictionCandidate(EvictionKind.CACHED, IMAGE, MANIFEST)
+            )
 
 
 class Link:

@@ -6,10 +6,12 @@ from glance.common import exception
 from glance.db.sqlalchemy import models
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records import validation
 from glance_geo.core.records.record import Record, Sibling
-from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.records.resolution import (
+    conflicting_deletion_time,
+    resolved_values,
+)
 from glance_geo.db.glance_sql import row_fields
 from glance_geo.replication.placement import home
 from tests.support import conflicts
@@ -145,7 +147,7 @@ def delete(data_api):
 
 
 @pytest.mark.parametrize('status', ['active', 'importing'])
-def test_import_properties_do_not_keep_an_image_in_the_trash(sites, status):
+def test_import_properties_do_not_conflict_with_a_deletion(sites, status):
     paris, rennes = sites
     create(paris, GEO, status=status)
     paris.image_set_property_atomic(ID, LOCK, 't')
@@ -159,4 +161,4 @@ def test_import_properties_do_not_keep_an_image_in_the_trash(sites, status):
     for data_api in sites:
         record = data_api.records.get('image', ID)
         assert resolved_values(record)['deletion']['deleted']
-        assert read_image_info(record, 0, 'rennes').deleted
+        assert conflicting_deletion_time(record) is None

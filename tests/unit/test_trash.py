@@ -44,7 +44,7 @@ def test_p8_the_data_of_an_image_that_changed_its_id_is_kept(issued_for):
         {MOVED_FROM: EARLIER},
     )
     images, is_deleted = read_images_under_id(
-        records.images_of(issued_for), _FOR_EVER, 'paris'
+        records.images_of(issued_for), _FOR_EVER
     )
     assert not is_deleted
     assert [
@@ -54,7 +54,7 @@ def test_p8_the_data_of_an_image_that_changed_its_id_is_kept(issued_for):
 
 def test_p7_placement_is_that_of_the_restored_image_before_a_scrub():
     records, image = restored(delayed_deletion)
-    image_info = find_by_manifest(records.images_of(ID), MANIFEST)
+    image_info = find_by_manifest(records, ID, MANIFEST)
     assert (image_info.image, image_info.properties['geo_policy']) == (
         image,
         'local',

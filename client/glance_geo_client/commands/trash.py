@@ -10,6 +10,7 @@ _COLUMNS = (
     base.Column('Project', 'owner'),
     base.Column('Size', 'size', cells.size),
     base.Column('Deleted By', 'deleted_by'),
+    base.Column('Restorable', 'restorable'),
     base.Column('Space Used', 'stored_bytes', cells.size),
     base.Column('Expires At', 'expires_at'),
 )

@@ -6,7 +6,8 @@ that control its placement.
 """
 
 import dataclasses
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Protocol
 
 from glance_geo.core import errors
 from glance_geo.core.images import location
@@ -21,6 +22,17 @@ from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.image_fields import present_properties
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
+
+
+class ImageRecords(Protocol):
+    """The part of a site's record store that this module reads."""
+
+    @property
+    def trash_since_us(self) -> int:
+        """The cutoff of the trash, for ``trash.is_kept``."""
+
+    def images_of(self, id: str) -> Sequence[Record]:
+        """Return the images whose locations may refer to an image ID."""
 
 
 @dataclasses.dataclass(frozen=True)
@@ -43,6 +55,10 @@ class ImageInfo:
     :ivar default_origin: text that states which placement properties come from
         a default, and from which default; None if none do
     :ivar moved_from: the image's ID before a collision or a restore, or None
+    :ivar origin: the site that created the image
+    :ivar deleters: the sites that may have deleted the image; empty unless it
+        is in the trash
+    :ivar released: locations in ``geo`` stores of a permanently deleted image
     """
 
     image: str
@@ -61,6 +77,27 @@ class ImageInfo:
     has_http_location: bool = False
     default_origin: str | None = None
     moved_from: str | None = None
+    origin: str | None = None
+    deleters: frozenset[str] = frozenset()
+    released: frozenset[location.GeoLocation] = frozenset()
+
+    @property
+    def trashed(self) -> bool:
+        """Whether the image is in the trash. It is then neither ``ready`` nor
+        ``deleted``: nodes keep and exchange its data, but users cannot see it.
+        """
+        return bool(self.deleters)
+
+    @property
+    def may_have_shards(self) -> bool:
+        """Whether a stored assignment of shards applies to the image.
+
+        In the trash it always does, because the deleting site may have changed
+        the policy just before.
+        """
+        return (
+            self.trashed or self.properties.get('geo_policy') == policy.SPREAD
+        )
 
     @property
     def needs_replica_set(self) -> bool:
@@ -93,7 +130,11 @@ class ImageInfo:
                 self.image,
                 *(
                     image_location.image
-                    for image_location in (*self.locations, *self.files)
+                    for image_location in (
+                        *self.locations,
+                        *self.files,
+                        *self.released,
+                    )
                 ),
             }
         )
@@ -121,7 +162,7 @@ class ImageInfo:
 
 
 def read_image_info(
-    record: Record, trash_since: int | None = None, site: str | None = None
+    record: Record, trash_since: int | None = None
 ) -> ImageInfo:
     """Read an image's locations, state and placement from its record.
 
@@ -129,15 +170,12 @@ def read_image_info(
     :param trash_since: start of the trash retention period, in microseconds
         since the Unix epoch. An image that entered the trash later does not
         count as deleted, and keeps its locations. None ignores the trash.
-    :param site: consider only the trash of this site
     """
     values = resolved_values(record)
     deletion = values.get('deletion') or {}
     is_pending = deletion.get('status') == 'pending_delete'
     delayed = is_pending and not trash.is_purged(record)
-    in_trash = trash_since is not None and trash.is_kept(
-        record, trash_since, site
-    )
+    in_trash = trash_since is not None and trash.is_kept(record, trash_since)
     deleted = bool(deletion.get('deleted')) and not delayed and not in_trash
     current: set[location.Location] = set()
     removed: set[location.Location] = set()
@@ -170,11 +208,7 @@ def read_image_info(
         values.get('visibility') == 'public',
         data.get('status') == 'active' and not deletion.get('deleted'),
         deleted,
-        frozenset(
-            image_location
-            for image_location in current
-            if isinstance(image_location, location.GeoLocation)
-        ),
+        _geo_locations(current),
         defaults.apply_default(default, properties),
         _files(current),
         _files(removed),
@@ -186,6 +220,29 @@ def read_image_info(
         ),
         defaults.describe_origin(default, properties),
         record.extra.get(MOVED_FROM),
+        record.creation.site if record.creation else values.get('home'),
+        trash.deleters(record) if in_trash else frozenset(),
+        _geo_locations(removed if deleted else ()),
+    )
+
+
+def read_stored_image(records: ImageRecords, record: Record) -> ImageInfo:
+    """Read an image as the nodes that store it see it: a deleted image keeps
+    its locations while it is in the trash.
+    """
+    is_deleted = trash.is_deleted(record)
+    return read_image_info(
+        record, records.trash_since_us if is_deleted else None
+    )
+
+
+def _geo_locations(
+    locations: Iterable[location.Location],
+) -> frozenset[location.GeoLocation]:
+    return frozenset(
+        image_location
+        for image_location in locations
+        if isinstance(image_location, location.GeoLocation)
     )
 
 
@@ -223,7 +280,7 @@ def listed_locations(
 
 
 def read_images_under_id(
-    records: Iterable[Record], trash_since: int, site: str
+    records: Iterable[Record], trash_since: int
 ) -> tuple[list[ImageInfo], bool]:
     """Describe the images that may use the data stored under one image ID.
 
@@ -234,51 +291,58 @@ def read_images_under_id(
     :param trash_since: start of the trash retention period, in microseconds
         since the Unix epoch; an image that entered the trash later does not
         count as deleted
-    :param site: the site that stores the data
     :returns: (the images, whether all of them are deleted). An ID without any
         record does not count as deleted, because the record may still arrive
         from another site.
     """
-    images = [read_image_info(record, trash_since, site) for record in records]
+    images = [read_image_info(record, trash_since) for record in records]
     return images, bool(images) and all(
         image_info.deleted for image_info in images
     )
 
 
-def find_by_manifest(
-    records: Iterable[Record], manifest: bytes
-) -> ImageInfo | None:
-    """Return the ``ImageInfo`` of the image among ``records`` that uses a
-    manifest, or None.
-
-    An active image is preferred, because an image that was restored from the
-    trash shares its manifest with the deleted image until Glance's scrubber
-    has run.
-    """
-    listing = [
-        image_info
-        for image_info in map(read_image_info, records)
-        if manifest in image_info.manifests
-    ]
-    return max(listing, key=lambda image_info: image_info.ready, default=None)
-
-
-def other_users(
-    records: Iterable[Record], image: str, content: bytes | str
+def users_of(
+    records: ImageRecords, name: str, content: bytes | str
 ) -> list[ImageInfo]:
-    """Return the images other than ``image`` that use a manifest or a CID,
-    including deleted images that may still be in the trash.
+    """Return the images that use a manifest or a CID, including the trash.
+
+    Active images are first, because an image that was restored from the trash
+    shares its data with the deleted image.
+
+    :param name: the image ID under which the data is stored
+    :raises RecordCorrupt, RecordTooNew: a record cannot be decoded
     """
-    others = (
-        read_image_info(record, trash_since=0)
-        for record in records
-        if record.id != image
+    images = (
+        read_stored_image(records, record)
+        for record in records.images_of(name)
     )
-    return [
-        other
-        for other in others
-        if content in (*other.manifests, *(file.cid for file in other.files))
-    ]
+    return sorted(
+        (
+            image
+            for image in images
+            if content
+            in (*image.manifests, *(file.cid for file in image.files))
+        ),
+        key=lambda image: not image.ready,
+    )
+
+
+def has_active_user(records: ImageRecords, image_info: ImageInfo) -> bool:
+    """Return True if an active image uses the data of a deleted image."""
+    contents: list[bytes | str] = [*image_info.manifests]
+    contents += [file.cid for file in image_info.files]
+    return any(
+        user.ready
+        for content in contents
+        for user in users_of(records, image_info.location_image_id, content)
+    )
+
+
+def find_by_manifest(
+    records: ImageRecords, name: str, manifest: bytes
+) -> ImageInfo | None:
+    """Return the first image of ``users_of``, or None if there is none."""
+    return next(iter(users_of(records, name, manifest)), None)
 
 
 def report_id(image: str, node: str) -> str:

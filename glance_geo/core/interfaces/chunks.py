@@ -251,8 +251,13 @@ class ChunkWriter(ChunkReader, Protocol):
             differ if it was already registered
         """
 
-    def drop_replica(self, image: str, manifest: bytes) -> None:
-        """Remove a replica that was downloaded from another node."""
+    def drop_replica(
+        self, image: str, manifest: bytes, uploads: Collection[str] = ()
+    ) -> None:
+        """Remove a replica that was downloaded from another node.
+
+        :param uploads: also remove the uploads that have these nonces
+        """
 
     def share(self, image: str, project: str) -> None:
         """Allow a project's data to be deduplicated against an image's chunks.

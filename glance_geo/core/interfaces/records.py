@@ -34,6 +34,13 @@ class RecordReader(Protocol):
     (tombstones).
     """
 
+    @property
+    def trash_since_us(self) -> int:
+        """The cutoff of the trash, for ``trash.is_kept``.
+
+        This is observed time, comparable only with ``observed_us``.
+        """
+
     def get(self, kind: str, id: str) -> Record | None:
         """Return a metadata record, or None if it does not exist.
 
@@ -109,13 +116,6 @@ class RecordWriter(RecordReader, Protocol):
     def trash_period_us(self) -> int:
         """How long a deleted image stays in the trash, in microseconds."""
 
-    @property
-    def trash_since_us(self) -> int:
-        """The cutoff of the trash, for ``trash.is_kept``.
-
-        This is observed time, comparable only with ``observed_us``.
-        """
-
     def update(
         self,
         kind: str,
@@ -142,6 +142,15 @@ class RecordWriter(RecordReader, Protocol):
         :raises SiteStale: the site must catch up with other sites before it
             can write
         """
+
+    def create(
+        self,
+        kind: str,
+        id: str,
+        change: Callable[[Any], Mapping[str, Any] | None],
+        extra: Mapping[str, Any] | None = None,
+    ) -> Record:
+        """Create a record. The arguments and errors are as for ``update``."""
 
     def receive(
         self, incoming: Record, sender: str, is_bootstrap: bool = False

@@ -117,7 +117,8 @@ class ImageSpec:
 class ImageState:
     """An image that the local site coordinates, and its placement record.
 
-    :ivar spec: None if the image record is missing or unreadable
+    :ivar spec: None if the image record is missing or unreadable, or if the
+        image is in the trash
     :ivar is_orphan: the image record has been missing for so long that it is
         no longer expected
     :ivar prefetch_requests: the requests by site name
@@ -256,7 +257,7 @@ def plan_placement(observation: Observation, now: int) -> list[Action]:
         *(
             action
             for image in observation.images
-            for action in _remove_obsolete(image, now)
+            for action in _remove_obsolete(observation.cluster, image, now)
         ),
         *_select_sites(observation.cluster, observation.images),
     ]
@@ -272,17 +273,29 @@ def _exclude_stalled_sites(observation: Observation) -> Iterator[Action]:
             yield ExcludeSite(backlog)
 
 
-def _remove_obsolete(image: ImageState, now: int) -> Iterator[Action]:
+def _remove_obsolete(
+    cluster: ClusterState, image: ImageState, now: int
+) -> Iterator[Action]:
     """Remove the parts of a placement record that no longer apply."""
     requests = image.prefetch_requests.values()
     if image.is_orphan:
         if image.replica_set or requests:
             yield ClearOrphan(image.id)
         return
-    if image.replica_set and (
-        image.is_deleted or (image.spec and image.spec.rule is None)
-    ):
+    if image.replica_set and image.is_deleted:
         yield ClearReplicaSet(image.id)
+    elif image.replica_set and image.spec and image.spec.rule is None:
+        # Until the home has a complete replica again, only the assignment of
+        # the shards shows that all chunks exist.
+        complete = image.replicas.sites if image.replicas else frozenset()
+        if (
+            not image.replica_set.chunk_replicas
+            or image.spec.home in complete
+            or (complete and image.spec.home not in cluster.zones)
+        ):
+            yield ClearReplicaSet(image.id)
+        elif image.replicas is None:
+            yield ReadReports(image.id)
     if requests and image.is_deleted:
         yield RemovePrefetches(image.id, None)
     elif any(request.until <= now for request in requests):

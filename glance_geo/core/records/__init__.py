@@ -23,7 +23,7 @@ merged.
 - ``observed_time``: the time base of irreversible expiries
 - ``quarantine``: records that are kept for an operator to inspect
 - ``revert``: reverts the writes of an untrusted site
-- ``trash``: decides which sites keep the data of a deleted image
+- ``trash``: decides which deleted images are in the trash
 - ``authority``: the changes that an edge site may make
 - ``access``: whether a change of placement allows more sites
 - ``uploads``: keeps the first upload of an image, and saves a second one

@@ -18,7 +18,6 @@ import msgpack
 
 from glance_geo.core import errors
 from glance_geo.core.records import collisions
-from glance_geo.core.records.observed_time import START_US
 from glance_geo.core.records.record import (
     GONE,
     PENDING,
@@ -27,7 +26,6 @@ from glance_geo.core.records.record import (
     Context,
     Creation,
     DeletionReceipt,
-    Keepers,
     Record,
     Sealed,
     Sibling,
@@ -131,9 +129,9 @@ def encode(record: Record | Unreadable) -> bytes:
             _encode_version(version, record) for version in record.versions
         ]
     if record.receipt:
-        # A receipt of release 0.9.0 keeps its size, which is indexed.
-        is_dated = record.receipt.observed_us != START_US
-        document['t'] = list(record.receipt[: None if is_dated else -1])
+        at_us, site, *rest = record.receipt
+        # Release 0.9.0 stored the sites that keep the data as the third item.
+        document['t'] = [at_us, site, '', *rest]
     document['h'] = bytes(_CHECK_BYTES)
     body = _pack(document)[:-_CHECK_BYTES]
     return bytes([VERSION]) + body + _checksum(body)
@@ -304,8 +302,8 @@ def _decode_receipt(items: list[Any]) -> DeletionReceipt:
     # Release 0.9.0 did not write the last item.
     if [*map(type, items)] not in (_RECEIPT_TYPES, _RECEIPT_TYPES[:-1]):
         raise TypeError('the deletion receipt is malformed')
-    at_us, site, keepers, *flags = items
-    return DeletionReceipt(at_us, site, Keepers(keepers), *flags)
+    at_us, site, _, *flags = items
+    return DeletionReceipt(at_us, site, *flags)
 
 
 def _verify(document: dict[str, Any], body: bytes) -> None:

@@ -16,7 +16,6 @@ and sites replicate complete records, never single writes.
 from __future__ import annotations
 
 import dataclasses
-import enum
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
 
@@ -155,16 +154,6 @@ class SignedVersion:
         return self.signer.role is Role.CORE
 
 
-class Keepers(enum.StrEnum):
-    """The sites that keep their data of a deleted image in the trash."""
-
-    NONE = 'none'
-    HOME = 'home'
-    OTHERS = 'others'
-    """All sites except the home, which deleted the image."""
-    ALL = 'all'
-
-
 class DeletionReceipt(NamedTuple):
     """One site's own account of a deletion. See ``core.records.trash``.
 
@@ -178,7 +167,6 @@ class DeletionReceipt(NamedTuple):
 
     at_us: int
     site: str
-    keepers: Keepers
     was_live: bool
     is_purged: bool = False
     observed_us: int = START_US

@@ -10,8 +10,14 @@ import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from glance_geo.core.records import access, authority, trash
-from glance_geo.core.records.families import PREFETCHES, TAGS
+from glance_geo.core.placement import defaults
+from glance_geo.core.records import access, authority, image_fields, trash
+from glance_geo.core.records.families import (
+    LOCATIONS,
+    PREFETCHES,
+    PROPERTIES,
+    TAGS,
+)
 from glance_geo.core.records.record import (
     NO_SITE,
     REMOVED,
@@ -266,6 +272,38 @@ def is_deleted(record: Record) -> bool:
     if record.kind == 'image':
         values = values.get('deletion') or {}
     return bool(values.get('deleted'))
+
+
+def trashed_upload(
+    uploaded: Mapping[str, Any], reverted: Mapping[str, Any], now_us: int
+) -> dict[str, Any]:
+    """Return the fields of a deleted image that keeps a reverted upload.
+
+    :param uploaded, reverted: an image's values before and after the revert.
+        Only the data comes from the former, so the original zones apply.
+    """
+    copied = (*image_fields.PLAIN, 'created_at', defaults.FIELD)
+    return {
+        **{
+            name: value
+            for name, value in reverted.items()
+            if name in copied or PROPERTIES.has(name) or TAGS.has(name)
+        },
+        **{
+            name: value
+            for name, value in uploaded.items()
+            if name in ('data', 'home')
+            or (LOCATIONS.has(name) and not value['site'])
+        },
+        'protected': False,
+        'updated_at': now_us,
+        'deletion': {
+            'status': 'deleted',
+            'deleted': True,
+            'deleted_at': now_us,
+            'seen': {},
+        },
+    }
 
 
 def _deletion(record: Record, now_us: int) -> dict[str, Any]:

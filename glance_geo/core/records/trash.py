@@ -1,25 +1,23 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Decides which sites keep the data of a deleted image, and since when (P10).
+"""Decides which deleted images are in the trash, and who deleted them (P10).
+
+Every deleted image that has data is in the trash until its period ends, or
+until an operator purges it.
 
 The deleting site chooses every value of a deletion, and can rewrite it later.
-Each site therefore judges a deletion once, when it arrives, and stores the
-result with the record as a ``DeletionReceipt``. The judgement uses the local
-clock, the previous local state, and the dots, whose sites the record's
-signatures have proven. In case of doubt, all sites keep the data.
+Each site therefore stores a ``DeletionReceipt`` with the record when the
+deletion arrives. The receipt has the local time, and the deleting site
+according to the dots, whose sites the record's signatures have proven.
 """
 
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
-from glance_geo.core.placement import defaults, policy
 from glance_geo.core.records import resolution
 from glance_geo.core.records.authority import PURGED, origin_of
-from glance_geo.core.records.families import LOCATIONS
-from glance_geo.core.records.image_fields import present_properties
 from glance_geo.core.records.record import (
     NO_SITE,
     DeletionReceipt,
-    Keepers,
     Record,
     Siblings,
     covers,
@@ -32,16 +30,6 @@ field: the site that deleted the image."""
 
 _DELETION_FIELDS = {'image': 'deletion', 'namespace': 'deleted'}
 _DAY_US = 86_400_000_000
-
-
-class SiteLookup(NamedTuple):
-    """Looks up the facts about a site that decide where deleted data is kept.
-
-    :ivar is_leaving: returns True for a drained or retired site
-    """
-
-    is_core: Callable[[str], bool] = lambda site: True
-    is_leaving: Callable[[str], bool] = lambda site: False
 
 
 def period_us(days: float) -> int:
@@ -95,14 +83,18 @@ def has_data(record: Record) -> bool:
     return (_value(record, 'data') or {}).get('status') == 'active'
 
 
-# -- judging a deletion -------------------------------------------------------
+# -- receipts -----------------------------------------------------------------
 def next_receipt(
-    before: Record | None, after: Record, now_us: int, sites: SiteLookup
+    before: Record | None,
+    after: Record,
+    now_us: int,
+    is_core: Callable[[str], bool],
 ) -> DeletionReceipt | None:
     """Return the receipt to store with a new state of a record.
 
     :param before: the state that this site has stored until now
     :param now_us: local time in microseconds since 1970
+    :param is_core: returns True for a site that is known to be a core site
     :returns: None unless the record is a deleted image or namespace
     """
     if not is_deleted(after):
@@ -111,8 +103,8 @@ def next_receipt(
         before = None
     receipt = receipt_of(before) if before else None
     if receipt is None:
-        site, keepers = _judge(before, after, sites)
-        receipt = DeletionReceipt(now_us, site, keepers, before is not None)
+        site = _deleting_site(before, after, is_core)
+        receipt = DeletionReceipt(now_us, site, before is not None)
     # An earlier purge does not apply to a second deletion of the image.
     old_purges = before.fields.get(PURGED, {}) if before else {}
     if after.fields.get(PURGED, {}).keys() - old_purges.keys():
@@ -130,65 +122,49 @@ def receipt_of(record: Record) -> DeletionReceipt | None:
         return None
     if record.receipt is not None:
         return record.receipt
-    site, keepers = _judge(None, record, SiteLookup())
-    if record.kind != 'image' or 'seen' not in _value(record, 'deletion'):
-        keepers = Keepers.NONE  # Glance's SQL database has no trash.
+    site = _deleting_site(None, record, lambda site: True)
     return DeletionReceipt(
-        claimed_time(record), site, keepers, False, PURGED in record.fields
+        claimed_time(record), site, False, PURGED in record.fields
     )
 
 
-def _judge(
-    before: Record | None, after: Record, sites: SiteLookup
-) -> tuple[str, Keepers]:
-    """Return the site that deleted a record, and the sites that keep data."""
-    deletions = _deletions(after)
-    if after.kind != 'image':
-        return incarnation_site(min(deletions)[0]), Keepers.NONE
-    home = origin_of(before or after) or ''
-    deleters, is_doubtful = set(), False
-    for dot, value in deletions.items():
+def _deleting_site(
+    before: Record | None, after: Record, is_core: Callable[[str], bool]
+) -> str:
+    """Return the site that deleted a record; an edge site if several did."""
+    origin, field = (
+        origin_of(before or after) or '',
+        _DELETION_FIELDS[after.kind],
+    )
+    sites = set()
+    for dot, value in _deletions(after).items():
         site = incarnation_site(dot[0])
         is_replayed = before and dot[1] and covers(before.context, dot)
-        if is_replayed or dot[0].startswith(NO_SITE):
-            # Only the home can sign such a value.
-            return home, Keepers.ALL
-        if first := value.data.get(DELETED_BY):
-            is_doubtful |= not sites.is_core(home)
-            site = first if sites.is_core(site) else site
-        deleters.add(site)
-    site = min(deleters, key=lambda name: (name != home, name))
-    if is_doubtful or home != origin_of(after):
-        return site, Keepers.ALL
-    if site == home and sites.is_core(home):
-        return site, Keepers.NONE
-    if sites.is_leaving(home) or not all(
-        _is_complete_at(state, home) for state in (before or after, after)
-    ):
-        return site, Keepers.ALL
-    return site, Keepers.OTHERS if site == home else Keepers.HOME
+        signers = {
+            version.signer.site
+            for version in after.versions
+            if version.state.fields.get(field, {}).get(dot) == value
+        }
+        is_unproven = signers == {origin} != {site} and not is_core(origin)
+        if is_replayed or is_unproven or dot[0].startswith(NO_SITE):
+            # The origin can sign a value in the name of another site.
+            site = origin
+        elif after.kind == 'image' and is_core(site):
+            site = value.data.get(DELETED_BY) or site
+        sites.add(site)
+    return min(sites, key=lambda site: (is_core(site), site))
 
 
-def _is_complete_at(record: Record, home: str) -> bool:
-    """Return True if an image's record implies a full replica at its home."""
-    values = resolution.resolved_values(record)
-    properties = defaults.apply_default(
-        values.get(defaults.FIELD), present_properties(values)
-    )
-    places = {
-        location['site'] or home
-        for _, location in LOCATIONS.of(values)
-        if not location['removed']
-    }
-    return (
-        properties.get('geo_policy') != policy.SPREAD
-        and (home in places or not places)
-        # An edge home can hand an image to a site that lacks the data.
-        and all(
-            incarnation_site(name) == home
-            for name, _ in record.fields.get('data', ())
-        )
-    )
+def deleters(record: Record) -> frozenset[str]:
+    """Return every site that may have deleted an image."""
+    receipt = receipt_of(record)
+    sites = {receipt.site} if receipt else set()
+    for dot, value in _deletions(record).items():
+        first = value.data.get(DELETED_BY)
+        # A rewrite of the deletion that this site has received adds nothing.
+        if record.receipt is None or first != record.receipt.site:
+            sites |= {incarnation_site(dot[0]), first} - {None}
+    return frozenset(sites)
 
 
 def attribute_deletion(
@@ -226,24 +202,18 @@ def is_purged(record: Record) -> bool:
     return receipt is not None and receipt.is_purged
 
 
-def is_kept(record: Record, since_us: int, site: str | None = None) -> bool:
+def is_kept(record: Record, since_us: int) -> bool:
     """Return True if an image is in the trash.
 
     :param since_us: start of the trash period, in observed time
-    :param site: also require that this site keeps the data that it has
     """
     receipt = receipt_of(record)
     if receipt is None or receipt.is_purged or receipt.observed_us <= since_us:
         return False
-    if resolution.conflicting_deletion_time(record) is not None:
-        return True
-    if receipt.keepers is Keepers.NONE or not has_data(record):
-        return False
-    if site is None or receipt.keepers is Keepers.ALL:
-        return True
-    if receipt.keepers is Keepers.OTHERS:
-        return site != receipt.site
-    return site == origin_of(record)
+    # Glance's SQL database has no trash. Its deletions lack this entry.
+    return has_data(record) and (
+        record.receipt is not None or 'seen' in _value(record, 'deletion')
+    )
 
 
 def removal_time(record: Record) -> int:

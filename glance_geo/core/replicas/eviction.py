@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Decides how much data a node evicts under disk pressure, and which first.
 
-The plan only orders the attempts. Each eviction still needs leases from other
-nodes, and the next candidate is tried if they are refused.
+The plan only orders the attempts. Each eviction but an early purge still needs
+leases from other nodes, and the next candidate is tried if they are refused.
 """
 
 import dataclasses
@@ -23,13 +23,17 @@ IN_USE_SECONDS = 86_400
 class EvictionKind(enum.IntEnum):
     """The kinds of data that may be evicted, in the order of eviction."""
 
-    OUTSIDE_SHARD = 1
+    TRASHED = 1
+    """A replica of an image in the trash that another site also has."""
+    OUTSIDE_SHARD = 2
     """The chunks of a sharded image that are assigned to other sites."""
-    UNFINISHED = 2
+    EARLY_PURGE = 3
+    """Any data that this site or a core site has put into the trash."""
+    UNFINISHED = 4
     """The partial replica of a required image that does not fit."""
-    SURPLUS = 3
+    SURPLUS = 5
     """A replica of a multi-site image that is assigned to other sites."""
-    CACHED = 4
+    CACHED = 6
     """A replica that was downloaded because the image was read here."""
 
 
@@ -37,13 +41,13 @@ class EvictionKind(enum.IntEnum):
 class EvictionCandidate:
     """Local data that may be evicted.
 
-    :ivar used: time of the last read, in seconds since 1970
+    :ivar used: time of the last read or the deletion, in seconds since 1970
     """
 
     kind: EvictionKind
     image: str
     manifest: bytes
-    used: int = 0
+    used: float = 0
 
 
 @dataclasses.dataclass(frozen=True)
@@ -83,7 +87,7 @@ def rank_candidates(
     :param now: seconds since 1970
     """
 
-    def rank(candidate: EvictionCandidate) -> tuple[EvictionKind, int]:
+    def rank(candidate: EvictionCandidate) -> tuple[EvictionKind, float]:
         kind = candidate.kind
         if (
             kind is EvictionKind.SURPLUS

@@ -156,6 +156,14 @@ def is_complete(
     )
 
 
+def reports_at(
+    records: RecordReader, image_info: ImageInfo, nodes: Iterable[str]
+) -> list[Replica]:
+    """Return the reports of those nodes that have any data of an image."""
+    reports, _ = read_available_reports(records, image_info, nodes)
+    return [timed.report for timed in reports if timed.report.present_chunks]
+
+
 def _keys(image: str, owners: Iterable[str]) -> list[str]:
     """Return the keys of all records in which owners may report an image."""
     return [

@@ -180,13 +180,16 @@ def desired_fetch(observed: ObservedImage) -> StartFetch | None:
     """Return the fetch that an image needs at this node, or None."""
     image_info, decision = observed.image_info, observed.decision
     missing, read = observed.local.missing, observed.local.read
-    if not (image_info and image_info.ready and missing and decision):
+    if not (image_info and missing and decision) or not (
+        image_info.ready or image_info.trashed
+    ):
         return None
     size = image_info.size or 0
     if decision.required:
         return StartFetch(missing[0], size, decision.shard, observed.deadline)
     if (
         not decision.allowed
+        or image_info.trashed
         or read is None
         or read.data not in missing
         or read.is_evicted

@@ -77,7 +77,7 @@ class ImageListCalls(DataAPICalls):
 
         def accept(record: Record) -> Row | None:
             if is_scrub and trash.is_kept(
-                record, self._records.trash_since_us, self._records.site
+                record, self._records.trash_since_us
             ):
                 return None  # Glance's scrubber would delete the data.
             row = self._access.to_row(

@@ -6,11 +6,19 @@ from collections.abc import Iterator
 
 from glance.common import exception
 
+from glance_geo.core import decisions
+from glance_geo.core.images.image_info import (
+    ImageInfo,
+    has_active_user,
+    read_stored_image,
+)
 from glance_geo.core.records import image_fields
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas.lookup import reports_at
+from glance_geo.core.site_info import SiteInfo
 from glance_geo.db.calls import rows
 from glance_geo.db.calls.base import DataAPICalls
 from glance_geo.db.records import index_terms
@@ -27,7 +35,8 @@ class UsageCalls(DataAPICalls):
         """Return the bytes of storage that a project's images use.
 
         An image counts once per location. Locations at all sites are included,
-        because a replica in a site-local store also uses space.
+        because a replica in a site-local store also uses space. An image in
+        the trash counts once if a node may not purge it early.
 
         :param image_id: an image to exclude from the sum
         """
@@ -44,7 +53,40 @@ class UsageCalls(DataAPICalls):
                 used += max(0, columns['size'] or 0) * sum(
                     not data['removed'] for _, data in LOCATIONS.of(values)
                 )
+        deleted = index_terms.project_index(owner_id, is_deleted=True)
+        for record in self._records.walk(deleted, b'image/', b'image0'):
+            image_info = read_stored_image(self._records, record)
+            if image_info.trashed and self._is_retained(image_info):
+                used += max(0, image_info.size or 0)
         return used
+
+    def _is_retained(self, image_info: ImageInfo) -> bool:
+        """Return True if an image in the trash occupies its space for the
+        whole trash period, and has not been restored.
+        """
+        records = self._records
+        if has_active_user(records, image_info):
+            return False
+        # Only the chunk store purges early.
+        if image_info.files or any(
+            location.site not in image_info.deleters
+            for location in image_info.site_local
+        ):
+            return True
+        edge_sites = decisions.deleting_edge_sites(records, image_info)
+        if not image_info.manifests or not edge_sites:
+            return False
+        if edge_sites != {records.site}:
+            return True
+        # This edge site deleted the image, so only other sites must keep it.
+        nodes = (
+            node
+            for site in records.list('site')
+            if site.id != records.site
+            for info in [SiteInfo.from_record(site)]
+            for node in info.nodes or [info.node or site.id]
+        )
+        return bool(reports_at(records, image_info, nodes))
 
     def _walk(self, owner_id: str) -> Iterator[Record]:
         return self._records.walk(

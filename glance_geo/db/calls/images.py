@@ -338,8 +338,7 @@ def _with_deletion(record: Record, changes: dict[str, Any]) -> dict[str, Any]:
             **deletion,
             'deleted': True,
             'deleted_at': now,
-            # A change that is not in this context was concurrent, and moves
-            # the image to the trash.
+            # A change that is not in this context was concurrent.
             'seen': dict(record.context),
         },
     }

@@ -124,4 +124,4 @@ class RecordAuditor:
         if record is None or codec.unknown_parts(record):
             return None
         self._records.add_to_lookups(record)
-        return tuple(self._records.terms(record))
+        return tuple(self._records.terms(record, len(entry.values[0])))

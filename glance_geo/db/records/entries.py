@@ -85,6 +85,11 @@ class RecordEntries:
         self._on_change(key)
 
     @property
+    def trash_since_us(self) -> int:
+        """The cutoff of the trash. Without a trash period, it is empty."""
+        return codec.NUMBER_END
+
+    @property
     def replicates(self) -> bool:
         """Whether the metadata backend itself replicates records between
         sites.

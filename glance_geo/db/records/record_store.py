@@ -39,11 +39,10 @@ from glance_geo.core.records.record import (
     join_extra,
     write,
 )
-from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.roles import Role
 from glance_geo.db.records import incarnations
 from glance_geo.db.records.audit import RecordAuditor
-from glance_geo.db.records.entries import UNREADABLE, RecordEntries, key_of
+from glance_geo.db.records.entries import RecordEntries, key_of
 from glance_geo.db.records.gc import RecordCollector
 from glance_geo.db.records.limits import WriteLimiter
 from glance_geo.db.records.local_state import wall_ms
@@ -168,8 +167,9 @@ class RecordStore(RecordEntries):
     def _next_receipt(
         self, before: Record | None, after: Record
     ) -> DeletionReceipt | None:
-        sites = trash.SiteLookup(self._is_core, self._is_leaving)
-        receipt = trash.next_receipt(before, after, self.now_us(), sites)
+        receipt = trash.next_receipt(
+            before, after, self.now_us(), self._is_core
+        )
         is_known = (
             before
             and before.creation == after.creation
@@ -189,16 +189,6 @@ class RecordStore(RecordEntries):
         if self._signatures:
             return self._signatures.is_core_site(site)
         return site != self.site or self.role is Role.CORE
-
-    def _is_leaving(self, site: str) -> bool:
-        try:
-            record = self.get('site', site)
-        except UNREADABLE:
-            return False
-        except errors.BackendUnavailable:
-            return True  # In case of doubt, all sites keep the data.
-        values = resolved_values(record) if record else {}
-        return bool(values.get('retired') or values.get('leaving'))
 
     @property
     def free_bytes(self) -> int | None:

@@ -15,5 +15,6 @@ running.
 - ``certificate_expiry``: reloads the certificate and warns before expiry
 - ``timekeeper``: counts the time that irreversible expiries use
 - ``peer_directory``: assembles one node's view of the cluster
+- ``trashed_data``: finds the data of a deleted image at the member sites
 - ``recovery``: reverts the changes of a compromised edge site
 """

@@ -9,10 +9,12 @@ disconnected site delivers later.
 import dataclasses
 import enum
 import logging
-from collections.abc import Iterator, Mapping, Sequence
+import uuid
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
 from glance_geo.core import errors
+from glance_geo.core.images.image_info import read_stored_image
 from glance_geo.core.interfaces.progress import (
     ProgressReporter,
     ignore_progress,
@@ -20,6 +22,7 @@ from glance_geo.core.interfaces.progress import (
 )
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import fields, revert, trash
+from glance_geo.core.records.collisions import MOVED_FROM
 from glance_geo.core.records.record import REMOVED, Record, ValueRemoval, write
 from glance_geo.core.records.resolution import (
     acknowledge_deletion,
@@ -27,6 +30,11 @@ from glance_geo.core.records.resolution import (
 )
 from glance_geo.core.records.revert import UndoEntry
 from glance_geo.replication.cluster import membership
+from glance_geo.replication.cluster.trashed_data import (
+    find_data,
+    has_other_source,
+    remaining_sites,
+)
 
 LOG = logging.getLogger(__name__)
 
@@ -35,6 +43,17 @@ UNDO_DAYS = 30
 longer."""
 _DAY_US = 86_400_000_000
 _STANDING = 'reverts'
+_NO_DATA = (
+    'no remaining site reports all of its data, so it stays in the trash. If '
+    'a disconnected or drained site has the data, reconnect that site or '
+    'cancel its drain, and run the command again. Otherwise restore the image '
+    'from a backup'
+)
+_UNPROVEN_DATA = (
+    'the image is active again, but the remaining sites report only partial '
+    'replicas. Download the image to verify it, and restore it from a backup '
+    'if that fails'
+)
 
 
 class Outcome(enum.StrEnum):
@@ -56,6 +75,9 @@ class RecordRevert:
         since 1970
     :ivar before, after: the record's resolved field values
     :ivar error: the reason for ``Outcome.FAILED``
+    :ivar trashed_as: if the revert undoes an upload, the ID of the image in
+        the trash that keeps the data
+    :ivar is_restorable: the remaining sites report all of that data
     """
 
     key: str
@@ -64,17 +86,27 @@ class RecordRevert:
     before: Mapping[str, Any] = dataclasses.field(default_factory=dict)
     after: Mapping[str, Any] = dataclasses.field(default_factory=dict)
     error: str | None = None
+    trashed_as: str | None = None
+    is_restorable: bool = False
 
 
 class Recovery:
     """Reverts changes at a core site. Every method is safe to call again.
 
     :param local_site: the name of this site
+    :param retiring: sites whose replicas no longer count
     """
 
-    def __init__(self, records: SiteRecords, local_site: str):
+    def __init__(
+        self,
+        records: SiteRecords,
+        local_site: str,
+        retiring: Collection[str] = (),
+    ):
         self._records = records
         self._site = local_site
+        self._retiring = retiring
+        self._awaiting_data: set[str] = set()
 
     @property
     def period_us(self) -> int:
@@ -95,6 +127,10 @@ class Recovery:
                 self._stop_reverting(site)
                 continue
             for result in self.revert(site, since_us):
+                if result.error == _NO_DATA:
+                    if result.key in self._awaiting_data:
+                        continue  # Every call tries again, but only one logs.
+                    self._awaiting_data.add(result.key)
                 LOG.warning(
                     'A change of the retired site %s to %s: %s',
                     site,
@@ -133,7 +169,8 @@ class Recovery:
                 yield _failure(entries, str(error))
                 continue
             # Newest first: the oldest entry has the original values.
-            for id in () if dry_run else reversed(found[key]):
+            is_done = not dry_run and result.error != _NO_DATA
+            for id in reversed(found[key]) if is_done else ():
                 log.discard(id)
             if result.error or result.before != result.after:
                 yield result
@@ -149,12 +186,34 @@ class Recovery:
             return None if dry_run else changes
 
         kind, _, id = key.partition('/')
+        if kind == 'image' and not dry_run:
+            self._keep_upload(self._records.get(kind, id), entries)
         self._records.update(kind, id, change, is_limited=False)
         if not results:
             raise errors.BackendUnavailable(
                 'this node is no longer the leader'
             )
         return results[-1]
+
+    def _keep_upload(
+        self, present: Record | None, entries: Sequence[UndoEntry]
+    ) -> None:
+        """Put the data of an upload into the trash, before it is reverted."""
+        result, _ = self._plan(present, entries)
+        if present and result.trashed_as:
+            values = revert.trashed_upload(
+                result.before, result.after, self._records.now_us()
+            )
+            self._records.create(
+                'image',
+                result.trashed_as,
+                lambda stored: None if stored else values,
+                {
+                    MOVED_FROM: read_stored_image(
+                        self._records, present
+                    ).location_image_id
+                },
+            )
 
     def _plan(
         self, present: Record | None, entries: Sequence[UndoEntry]
@@ -202,12 +261,45 @@ class Recovery:
             Outcome.REVERTED,
         )
         values = resolved_values(present), resolved_values(after)
-        return (
-            RecordRevert(key, at_us, outcome, *values),
-            changes
-            if 'deletion' in changes
-            else acknowledge_deletion(present, changes),
-        )
+        result = RecordRevert(key, at_us, outcome, *values)
+        if present.kind == 'image' and trash.has_data(present):
+            result = self._check_data(result, present, after)
+        if result.error == _NO_DATA:
+            return result, None
+        if 'deletion' in changes:
+            return result, changes
+        return result, acknowledge_deletion(present, changes)
+
+    def _check_data(
+        self, result: RecordRevert, present: Record, after: Record
+    ) -> RecordRevert:
+        """Amend the result for an image that returns, or loses its upload."""
+        if trash.has_data(after) and result.outcome is not Outcome.RESTORED:
+            return result
+        image_info = read_stored_image(self._records, present)
+        sites = remaining_sites(self._records, self._retiring)
+        found = find_data(self._records, image_info, sites)
+        if not trash.has_data(after):
+            uris = sorted(
+                one.uri for one in (*image_info.locations, *image_info.files)
+            )
+            # Derived from the upload, so that a second run adds no image.
+            id = (
+                str(uuid.uuid5(uuid.NAMESPACE_URL, ' '.join(uris)))
+                if uris
+                else None
+            )
+            return dataclasses.replace(
+                result,
+                outcome=Outcome.REVERTED,
+                trashed_as=id,
+                is_restorable=bool(found.sources),
+            )
+        if found.sources or has_other_source(image_info, sites):
+            return result
+        # Without their assignment, shards look like any partial replicas.
+        error = _UNPROVEN_DATA if found.has_enough_chunks else _NO_DATA
+        return dataclasses.replace(result, outcome=Outcome.FAILED, error=error)
 
 
 def _failure(entries: Sequence[UndoEntry], error: str) -> RecordRevert:

@@ -8,7 +8,11 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.images.image_info import (
+    ImageInfo,
+    has_active_user,
+    read_stored_image,
+)
 from glance_geo.core.interfaces.records import RecordReader, SiteRecords
 from glance_geo.core.records import replica_index, validation, vectors
 from glance_geo.core.records.record import REVOKED, Context, Record
@@ -22,6 +26,10 @@ from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import pruned_key
 from glance_geo.core.user_messages import shorten
 from glance_geo.replication.cluster.membership import nodes_at, retired
+from glance_geo.replication.cluster.trashed_data import (
+    find_data,
+    has_other_source,
+)
 
 # Maximum number of images listed in an error message.
 _NAMED = 20
@@ -36,6 +44,12 @@ class SoleReplica:
     image: str
     name: str | None
     size: int | None
+    is_trashed: bool = False
+
+    @classmethod
+    def of(cls, image: ImageInfo) -> 'SoleReplica':
+        """Describe an image."""
+        return cls(image.image, image.name, image.size, image.trashed)
 
 
 def find_sole_replicas(
@@ -74,16 +88,23 @@ def _find_sole_replicas(
         for record in records_of('site')
         if record.id != site and not retired(record)
     ]
+    leaving = [record for record in records_of('site') if record.id == site]
     members = {record.id for record in staying}
     images = [
         image_info
-        for image_info in map(read_image_info, records_of('image'))
-        if image_info.ready and not image_info.has_http_location
+        for record in records_of('image')
+        if (image_info := read_stored_image(records, record)).ready
+        or image_info.trashed
+        if not image_info.has_http_location
     ]
     replicas = ReplicaMap(records, images, records_of('holding'))
     nodes = nodes_at(staying)
     lost = []
     for image_info in images:
+        if image_info.trashed:
+            if _is_lost_from_trash(records, image_info, leaving, staying):
+                lost.append(SoleReplica.of(image_info))
+            continue
         is_at_site = bool(
             site in replicas.present_at(image_info.image)
             or any(own.site == site for own in image_info.site_local)
@@ -112,10 +133,34 @@ def _find_sole_replicas(
                 ),
             )
         ):
-            lost.append(
-                SoleReplica(image_info.image, image_info.name, image_info.size)
-            )
+            lost.append(SoleReplica.of(image_info))
     return sorted(lost, key=lambda copy: copy.image)
+
+
+def _is_lost_from_trash(
+    records: RecordReader,
+    image_info: ImageInfo,
+    leaving: Sequence[Record],
+    staying: Sequence[Record],
+) -> bool:
+    """Return True if a deleted image can be restored only with some site."""
+
+    def is_found(sites: Sequence[Record]) -> bool:
+        found = find_data(records, image_info, sites)
+        return bool(found.sources) or has_other_source(image_info, sites)
+
+    deleters = decisions.deleting_edge_sites(records, image_info)
+    reliable = [
+        site
+        for site in staying
+        if site.id not in deleters
+        and not decisions.denial(records, image_info, site.id)
+    ]
+    return (
+        not is_found(reliable)
+        and is_found([*reliable, *leaving])
+        and not has_active_user(records, image_info)
+    )
 
 
 def describe_sole_replicas(lost: Sequence[SoleReplica]) -> str:
@@ -128,7 +173,13 @@ def describe_sole_replicas(lost: Sequence[SoleReplica]) -> str:
         f'{copy.image} ({shorten(str(copy.name))})' for copy in lost[:_NAMED]
     )
     more = ', …' if len(lost) > _NAMED else ''
-    return f'. It has the only replica of {len(lost)} images: {named}{more}'
+    text = f'. It has the only replica of {len(lost)} images: {named}{more}'
+    if trashed := sum(copy.is_trashed for copy in lost):
+        text += (
+            f'. The trash has {trashed} of these images, and "glance-geo '
+            'trash purge" deletes them permanently'
+        )
+    return text
 
 
 def retire(

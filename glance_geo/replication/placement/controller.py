@@ -20,7 +20,7 @@ from typing import Any, NamedTuple, Protocol, assert_never
 
 from glance_geo import logs
 from glance_geo.core import coordinates, decisions, errors, units
-from glance_geo.core.images.image_info import ImageInfo, read_image_info
+from glance_geo.core.images.image_info import ImageInfo, read_stored_image
 from glance_geo.core.interfaces.records import LocalState, SiteRecords
 from glance_geo.core.placement import plan, replica_set
 from glance_geo.core.placement.planner import Planner, PlannerSite
@@ -316,7 +316,9 @@ class PlacementController(ImageController):
 
     def image_changed(self, record: Record, image_info: ImageInfo) -> None:
         image = image_info.image
-        is_deleted = record.is_marker or image_info.deleted
+        is_deleted = (
+            record.is_marker or image_info.deleted or image_info.trashed
+        )
         is_multi_site = needs_several_sites(image_info)
         if not is_multi_site and image not in self._summaries:
             return  # the common case
@@ -700,15 +702,17 @@ class PlacementController(ImageController):
             if isinstance(record, Record)
         }
         # Large image records are released as soon as they are decoded.
-        infos, sealed, deleted, present = {}, set(), set(), set()
+        infos, frozen, deleted, present = {}, set(), set(), set()
         for record in self._records.states(
             [f'image/{image}' for image in summaries]
         ):
             present.add(record.key)
             if isinstance(record, Record):
-                infos[record.id] = read_image_info(record)
-                if record.sealed:
-                    sealed.add(record.id)  # Its policy cannot be read.
+                infos[record.id] = read_stored_image(self._records, record)
+                # A sealed policy cannot be read, and an image in the trash
+                # keeps the sites that it has.
+                if record.sealed or infos[record.id].trashed:
+                    frozen.add(record.id)
                 if record.is_marker or infos[record.id].deleted:
                     deleted.add(record.id)
         now = self._clock.monotonic()
@@ -716,7 +720,7 @@ class PlacementController(ImageController):
             plan.ImageState(
                 image,
                 _image_spec(infos[image])
-                if image in infos and image not in sealed
+                if image in infos and image not in frozen
                 else None,
                 is_deleted=image in deleted,
                 is_orphan=summary.is_orphan(now)

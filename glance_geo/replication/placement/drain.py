@@ -32,7 +32,11 @@ from typing import Any, NoReturn, Protocol
 
 from glance_geo.core import decisions, errors
 from glance_geo.core.decisions import Placement, read_shard_set
-from glance_geo.core.images.image_info import ImageInfo, read_image_info
+from glance_geo.core.images.image_info import (
+    ImageInfo,
+    has_active_user,
+    read_stored_image,
+)
 from glance_geo.core.interfaces.chunks import ChunkCounts
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.placement import prefetch
@@ -46,7 +50,7 @@ from glance_geo.core.records.resolution import (
     resolved_values,
 )
 from glance_geo.core.replicas import progress
-from glance_geo.core.replicas.lookup import read_reports
+from glance_geo.core.replicas.lookup import is_complete, read_reports
 from glance_geo.core.replicas.model import Replica, ReplicaState
 from glance_geo.core.status import DrainStatus
 from glance_geo.core.topology import NodeName
@@ -285,6 +289,8 @@ class ImageHandoff:
         :raises HandoffPending: the image is not safe yet; retry later
         :raises HandoffBlocked: an operator must act; the message says how
         """
+        if image_info.trashed:
+            return self._hand_off_trash(image_info, reports, members)
         if not image_info.ready:
             self._transfer_home(image_info, members)
             return {}
@@ -382,6 +388,57 @@ class ImageHandoff:
             for site, request in decisions.prefetch_requests(placement).items()
             if request.drained == self._site
         }
+
+    def _hand_off_trash(
+        self,
+        image_info: ImageInfo,
+        reports: Sequence[Replica],
+        members: Set[str],
+    ) -> dict[LeaseNeed, frozenset[NodeName]]:
+        """Do the same as ``hand_off`` for an image in the trash.
+
+        Its shards are not assigned again, so another site pulls all chunks.
+        """
+        placement = Placement(self._records, image_info)
+        deleters = decisions.deleting_edge_sites(self._records, image_info)
+        members = {s for s in members - deleters if not placement.denial(s)}
+        others = [report for report in reports if report.site in members]
+        has_data = any(
+            r.site == self._site and r.present_chunks for r in reports
+        )
+        is_needed = (
+            has_data and is_complete(self._records, image_info, reports)
+        ) or any(
+            self._is_complete_locally(image_info, manifest, reports)
+            for manifest in image_info.manifests
+        )
+        # A restored image is handed off like any other.
+        if (
+            not is_needed
+            or image_info.has_http_location
+            or has_active_user(self._records, image_info)
+        ):
+            return {}
+        if complete := [report for report in others if report.is_complete]:
+            return {
+                LeaseNeed(image_info.image, manifest): nodes
+                for manifest in image_info.manifests
+                if (
+                    nodes := frozenset(
+                        r.node
+                        for r in complete
+                        if r.manifest == manifest.hex()
+                    )
+                )
+            }
+        try:
+            self._assign_target(image_info, others, members)
+        except HandoffBlocked as reason:
+            raise HandoffBlocked(
+                'no other site can store this image in the trash: restore it '
+                'and change its placement, free space at another site, or '
+                'delete it permanently with "glance-geo trash purge"'
+            ) from reason
 
     def _shard_leases(
         self,
@@ -809,7 +866,7 @@ class DrainController:
         )
         stored_replicas = self._store.replicas()
         for record in self._records.list_strict('image'):
-            image_info = read_image_info(record)
+            image_info = read_stored_image(self._records, record)
             if not image_info.deleted and (
                 image_info.home == self._site
                 or self._is_rejected(record)
@@ -840,7 +897,11 @@ class DrainController:
         """Yield the current state of images that are not handed off yet."""
         for image in [*state.remaining]:
             record = self._records.get('image', image)
-            image_info = None if record is None else read_image_info(record)
+            image_info = (
+                None
+                if record is None
+                else read_stored_image(self._records, record)
+            )
             if image_info is None or image_info.deleted:
                 state.mark_done(image)
             else:

@@ -301,9 +301,10 @@ class ReplicaHealthMonitor:
 
 def needs_several_sites(image_info: ImageInfo) -> bool:
     """Return True if an image exists, and its policy asks for replicas."""
-    return (
-        image_info.properties.get('geo_policy') in policy.MULTI_SITE_POLICIES
-        and not image_info.deleted
+    return image_info.properties.get(
+        'geo_policy'
+    ) in policy.MULTI_SITE_POLICIES and not (
+        image_info.deleted or image_info.trashed
     )
 
 

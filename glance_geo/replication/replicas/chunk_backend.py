@@ -192,10 +192,17 @@ class ChunkBackend(ImageController, ReplicaBackend):
         self.inventory = ReplicaInventory(
             runtime.clock, site, node, records, store, changes, self._fetches
         )
+        self._releaser = Releaser(records, store, self.inventory)
         self.evictor = Evictor(
-            runtime, site, records, store, leases, grantors, self.inventory
+            runtime,
+            site,
+            records,
+            store,
+            leases,
+            grantors,
+            self.inventory,
+            self._releaser.in_trash,
         )
-        self._releaser = Releaser(site, records, store, self.inventory)
         self.collector = ChunkGarbageCollector(
             store,
             fetcher,
@@ -255,12 +262,13 @@ class ChunkBackend(ImageController, ReplicaBackend):
         )
 
     def release(self, image_info: ImageInfo) -> None:
+        is_deleted = image_info.deleted or image_info.trashed
         try:
             for name in image_info.names:
                 # Nothing else can be released, so do not read the records.
-                if image_info.deleted or self._store.has_removal_request(name):
+                if is_deleted or self._store.has_removal_request(name):
                     self._releaser.release(name)
-            if not image_info.deleted:
+            if not is_deleted:
                 project = chunk_project(image_info, self._site_wide)
                 for name in image_info.names:
                     if self._owns_data_under(name, image_info):
@@ -300,9 +308,10 @@ class ChunkBackend(ImageController, ReplicaBackend):
     def prepare(
         self, image_info: ImageInfo, request: StartFetch
     ) -> Obstacle | Collection[str]:
-        if request.fill is not None:
-            # The fill may replace a pull that was waiting for an eviction.
+        if request.fill is not None or image_info.trashed:
+            # An earlier pull may have been waiting for an eviction.
             self.capacity.discard(image_info.image)
+        if request.fill is not None:
             return ()
         manifest = _manifest_of(request)
         try:
@@ -350,7 +359,8 @@ class ChunkBackend(ImageController, ReplicaBackend):
     ) -> None:
         """Raise ``InsufficientSpace`` unless the missing chunks fit."""
         manifest = _manifest_of(request)
-        if request.fill is not None:
+        # Otherwise a node would evict for data that it then purges early.
+        if request.fill is not None or image_info.trashed:
             self.capacity.check_free(image_info, manifest)
         else:
             fraction = request.shard.fraction if request.shard else 1.0

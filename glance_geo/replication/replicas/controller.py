@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection
 from typing import Protocol, assert_never
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.images.image_info import ImageInfo, read_image_info
+from glance_geo.core.images.image_info import ImageInfo, read_stored_image
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records.record import Unreadable
 from glance_geo.core.replicas import plan
@@ -178,7 +178,11 @@ class ReplicaController:
         record = next(self._records.states([f'image/{image}']), None)
         if isinstance(record, Unreadable):
             raise errors.RecordCorrupt(record.reason)
-        return None if record is None else read_image_info(record)
+        return (
+            None
+            if record is None
+            else read_stored_image(self._records, record)
+        )
 
     def _observe(
         self, image: str, image_info: ImageInfo | None = None

@@ -5,6 +5,8 @@
 
 A replica is evicted only under leases (see ``leases``) from as many other
 sites as the image requires. A disconnected node therefore evicts nothing.
+The only exception is an early purge, which frees the data of an image that
+this site or a core site has put into the trash.
 
 Of an image that is split across sites (``core.placement.shards``), a site
 keeps its shard, and caches other chunks while it has space. It trims the
@@ -24,14 +26,14 @@ from glance_geo import logs
 from glance_geo.core import decisions, errors, units
 from glance_geo.core.images.image_info import (
     ImageInfo,
-    find_by_manifest,
-    other_users,
+    listed_locations,
     read_image_info,
+    read_stored_image,
+    users_of,
 )
 from glance_geo.core.images.manifest import Coverage
 from glance_geo.core.interfaces.chunks import ChunkView, LocalChunks
 from glance_geo.core.interfaces.records import RecordReader
-from glance_geo.core.placement import policy
 from glance_geo.core.placement.capacity import Capacity, stored_size
 from glance_geo.core.placement.shards import Shard
 from glance_geo.core.records import trash
@@ -43,7 +45,7 @@ from glance_geo.core.replicas.eviction import (
     plan_eviction,
     rank_candidates,
 )
-from glance_geo.core.replicas.lookup import read_reports
+from glance_geo.core.replicas.lookup import read_reports, reports_at
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas.leases import (
     Grantor,
@@ -64,6 +66,10 @@ _CHECK_SECONDS = 20.0
 # may be removed later.
 _UNFREEABLE_SECONDS = 3600.0
 _UNFREEABLE_ENTRIES = 10_000
+# How long a run asks for leases before it purges the trash early instead. An
+# upload may be waiting, and the other sites may be unreachable.
+_LEASE_SECONDS = 5.0
+_UNREADABLE = errors.RecordCorrupt, errors.RecordTooNew
 
 
 @dataclasses.dataclass
@@ -106,6 +112,7 @@ def _surplus(view: ChunkView, shard: Shard) -> int:
 class Evictor:
     """Evicts a node's replicas, and trims sharded ones to this site's shard.
 
+    :param in_trash: the IDs under which images in the trash are stored
     :ivar retained: image ID -> why the last run could not evict its replica
     :ivar sharded: image ID -> manifests, for the images of which this site
         must keep only a shard
@@ -120,6 +127,7 @@ class Evictor:
         leases: LeaseManager,
         grantors: GrantorFinder,
         reporter: EvictionReporter,
+        in_trash: Collection[str] = (),
     ):
         self._clock = runtime.clock
         self._site = site
@@ -129,6 +137,7 @@ class Evictor:
         self._client = LeaseClient(runtime, site)
         self._grantors = grantors
         self._reporter = reporter
+        self._in_trash = in_trash
         self._incidents = logs.Incidents(LOG, self._clock.monotonic)
         self._one_at_a_time = runtime.limit(1)
         # The stored bytes outside a replica's shard that a trim did not free.
@@ -147,8 +156,8 @@ class Evictor:
         disk pressure.
         """
         if (
-            image_info.ready
-            and image_info.properties.get('geo_policy') == policy.SPREAD
+            (image_info.ready or image_info.trashed)
+            and image_info.may_have_shards
             and decisions.decide(self._records, image_info, self._site).shard
         ):
             self.sharded[image_info.image] = image_info.manifests
@@ -168,40 +177,68 @@ class Evictor:
     def _candidates(
         self, images: Iterable[str] | None, unfit: Collection[str] = ()
     ) -> Iterator[EvictionCandidate]:
-        """Yield the downloaded replicas that may be evicted as a whole."""
+        """Yield the replicas that may be evicted as a whole."""
         for image in [None] if images is None else images:
+            # Keep the data of an image whose record is unreadable.
             for replica in self._store.cached_replicas(image):
-                # Keep data without a known image, whose record may still
-                # arrive, and data whose record is unreadable.
-                try:
-                    records = self._records.images_of(replica.image)
-                except (errors.RecordCorrupt, errors.RecordTooNew):
-                    continue
-                image_info = find_by_manifest(records, replica.manifest)
-                if image_info is None or any(
-                    decisions.must_keep(self._records, other, self._site)
-                    for other in other_users(
-                        records, image_info.image, replica.manifest
-                    )
-                ):
-                    continue
-                # A pending_delete image can be in the trash.
-                if not image_info.ready and any(
-                    trash.is_kept(record, 0, self._site) for record in records
-                ):
-                    continue
-                decision = decisions.decide(
-                    self._records, image_info, self._site
+                with contextlib.suppress(*_UNREADABLE):
+                    if kind := self._classify(
+                        replica.image, replica.manifest, unfit
+                    ):
+                        yield EvictionCandidate(
+                            kind, replica.image, replica.manifest, replica.used
+                        )
+            for name in [*self._in_trash] if image is None else [image]:
+                if name in self._in_trash:
+                    with contextlib.suppress(*_UNREADABLE):
+                        yield from self._trash_candidates(name)
+
+    def _classify(
+        self, name: str, manifest: bytes, unfit: Collection[str]
+    ) -> EvictionKind | None:
+        """Return the kind of a live image's replica; None if it must stay."""
+        # Data without a known image stays, because its record may arrive.
+        users = users_of(self._records, name, manifest)
+        if (
+            not users
+            or users[0].trashed
+            or any(
+                decisions.must_keep(self._records, other, self._site)
+                for other in users[1:]
+            )
+        ):
+            return None
+        decision = decisions.decide(self._records, users[0], self._site)
+        return classify_replica(
+            users[0], self._site, decision.required, name in unfit
+        )
+
+    def _trash_candidates(self, name: str) -> Iterator[EvictionCandidate]:
+        """Yield the ways to free data that only images in the trash use."""
+        deleted_at = {
+            manifest: receipt.at_us / 1e6
+            for record in self._records.images_of(name)
+            if (receipt := trash.receipt_of(record))
+            for manifest in read_stored_image(self._records, record).manifests
+            if self._store.find_image_id([name], manifest)
+        }
+        for manifest, at in deleted_at.items():
+            users = users_of(self._records, name, manifest)
+            if users and all(user.trashed for user in users):
+                yield EvictionCandidate(
+                    EvictionKind.TRASHED, name, manifest, at
                 )
-                if kind := classify_replica(
-                    image_info,
-                    self._site,
-                    decision.required,
-                    replica.image in unfit,
-                ):
+                if self._may_purge(users):
                     yield EvictionCandidate(
-                        kind, replica.image, replica.manifest, replica.used
+                        EvictionKind.EARLY_PURGE, name, manifest, at
                     )
+
+    def _may_purge(self, users: Sequence[ImageInfo]) -> bool:
+        """Return True if this site or a core site has deleted all images."""
+        edge_sites = decisions.deleting_edge_sites(self._records, *users)
+        return all(user.trashed for user in users) and edge_sites <= {
+            self._site
+        }
 
     def free_space(
         self,
@@ -245,12 +282,27 @@ class Evictor:
             self._clock.time(),
         )
         retained: dict[str, str] = {}
+        purgeable = {
+            c.image
+            for c in plan.evictions
+            if c.kind is EvictionKind.EARLY_PURGE
+        }
+        deadline = self._clock.monotonic() + (
+            _LEASE_SECONDS if purgeable else math.inf
+        )
         for candidate in plan.evictions:
+            if (
+                candidate.kind < EvictionKind.EARLY_PURGE
+                and self._clock.monotonic() > deadline
+            ):
+                continue
             with self._recording_failure(candidate.image, retained):
                 if candidate.kind is EvictionKind.OUTSIDE_SHARD:
                     excess -= self.trim_to_shard(
                         candidate.image, candidate.manifest
                     )
+                elif candidate.kind is EvictionKind.TRASHED:
+                    excess -= self._evict_trashed(candidate, purgeable)
                 else:
                     excess -= self.evict(candidate)
             if excess <= 0:
@@ -258,6 +310,20 @@ class Evictor:
         for candidate in plan.deferred:
             retained[candidate.image] = 'the image is being read'
         return retained
+
+    def _evict_trashed(
+        self, replica: EvictionCandidate, purgeable: Collection[str]
+    ) -> int:
+        """Evict under leases. A refusal is no error if a purge follows."""
+        try:
+            return self.evict(replica)
+        except errors.ImageDataUnavailable as error:
+            if replica.image in purgeable:
+                return 0
+            raise errors.ImageDataUnavailable(
+                f'{error}. Another edge site has deleted the image, so only '
+                '"glance-geo trash purge" frees its last replica early'
+            ) from error
 
     @contextlib.contextmanager
     def _recording_failure(
@@ -310,50 +376,76 @@ class Evictor:
 
     def evict(self, replica: EvictionCandidate) -> int:
         """Delete a local replica after enough other sites commit to keep
-        theirs.
+        theirs, or purge it early.
 
         :returns: stored bytes of the replica
         :raises ImageDataUnavailable: too few sites granted a lease; the
             replica is kept
         """
-        with self._leases.evicting((replica.image, replica.manifest)):
-            view = self._store.view([replica.image], replica.manifest)
-            present, total, size = view.chunk_counts()
-            # A partial or damaged replica does not count towards the policy.
-            is_complete = total > 0 and present == total
-            grantors = self._acquire(
-                replica.image, self._lease_need(replica, is_complete)
-            )
-            self._store.drop_replica(replica.image, replica.manifest)
-        self._incidents.ended(_task_name(replica.image))
+        name, manifest = key = replica.image, replica.manifest
+        if self._store.find_image_id([name], manifest) is None:
+            return 0  # A replica in the trash can be a candidate twice.
+        with self._leases.evicting(key):
+            present, total, size = self._store.view(
+                [name], manifest
+            ).chunk_counts()
+            users = users_of(self._records, name, manifest)
+            is_trash = all(user.trashed for user in users)
+            if replica.kind is EvictionKind.EARLY_PURGE and self._may_purge(
+                users
+            ):
+                result = 'it was purged early from the trash'
+            elif replica.kind <= EvictionKind.EARLY_PURGE and not is_trash:
+                return 0  # The image was restored meanwhile.
+            else:
+                # A partial or damaged replica does not count for the policy.
+                need = self._lease_need(key, users, present == total > 0)
+                grantors = ', '.join(self._acquire(need, users))
+                result = f'site {grantors} keeps a replica'
+            uploads = [
+                nonce for _, nonce in listed_locations(users) if is_trash
+            ]
+            self._store.drop_replica(name, manifest, uploads)
+        self._incidents.ended(_task_name(name))
         LOG.info(
-            'Image %s: evicted the local replica of %d bytes; site %s keeps '
-            'a replica',
-            replica.image,
+            'Image %s: evicted the local replica of %d bytes; %s',
+            name,
             size,
-            ', '.join(grantors),
+            result,
         )
         self.stats.replicas += 1
         self.stats.bytes += size
         self.stats.blocked = None
-        self._reporter.report_evicted(replica.image)
+        self._reporter.report_evicted(name)
         return size
 
-    def _acquire(self, image: str, need: LeaseNeed) -> list[str]:
+    def _acquire(
+        self, need: LeaseNeed, users: Sequence[ImageInfo]
+    ) -> list[str]:
         """Obtain leases such that no chunk depends on one edge site, unless
-        that site is the image's home (P10). Return the granting sites.
+        that site is the image's origin (P10). Return the granting sites.
 
+        :param users: the images that use the data
         :raises ImageDataUnavailable: too few sites granted a lease
         """
-        nodes = self._grantors.lease_grantors(image, need.manifest)
-        image_info = find_by_manifest(
-            self._records.images_of(image), need.manifest
-        )
-        home = image_info.home if image_info else None
+        deleters = decisions.deleting_edge_sites(self._records, *users)
+        nodes = [
+            node
+            for node in self._grantors.lease_grantors(
+                need.image, need.manifest
+            )
+            if node.site not in deleters
+        ]
+        if users and users[0].trashed:
+            # The trash has many last replicas, so do not ask every site.
+            holders = self._holders(users[0])
+            nodes = [node for node in nodes if node.site in holders]
+        origins = {user.origin for user in users}
         untrusted = frozenset(
             site
-            for site in {node.site for node in nodes} - {self._site, home}
-            if not decisions.is_core_site(self._records, site)
+            for site in {node.site for node in nodes} - {self._site}
+            if origins != {site}
+            and not decisions.is_core_site(self._records, site)
         )
         if need.shard_set is None:
             need = dataclasses.replace(need, untrusted=untrusted)
@@ -362,28 +454,36 @@ class Evictor:
         ):
             raise errors.ImageDataUnavailable(
                 f'the edge site {min(sole_holders)} would have the only '
-                f'replica of some chunks of image {image}: spread the image '
-                'over at least three sites with geo_replicas=2'
+                f'replica of some chunks of image {need.image}: spread the '
+                'image over at least three sites with geo_replicas=2'
             )
         return self._client.acquire(need, nodes)
 
+    def _holders(self, image_info: ImageInfo) -> set[str]:
+        """Return the sites that report a complete replica or shard."""
+        nodes = membership.nodes_at(self._records.list('site'))
+        reports = reports_at(self._records, image_info, nodes)
+        return {report.site for report in reports if report.is_healthy}
+
     def _lease_need(
-        self, replica: EvictionCandidate, is_complete: bool
+        self, key: ReplicaKey, users: Sequence[ImageInfo], is_complete: bool
     ) -> LeaseNeed:
         """Return the leases that the eviction of a whole replica needs.
 
         :raises ImageDataUnavailable: no leases can make the eviction safe
         """
-        image_info = find_by_manifest(
-            self._records.images_of(replica.image), replica.manifest
-        )
-        shard_set = (
-            None
-            if image_info is None
-            else decisions.read_shard_set(self._records, image_info)
-        )
-        if image_info is not None and shard_set is not None:
-            if self._site in shard_set.sites:
+        if not users:
+            return LeaseNeed(*key)
+        image_info = users[0]
+        placement = decisions.Placement(self._records, image_info)
+        if (shard_set := placement.spread) is not None:
+            if self._site not in shard_set.sites:
+                if placement.denial(self._site) is None:
+                    check_replica_count(image_info, shard_set)
+                return LeaseNeed.for_shards(
+                    image_info.image, key[1], shard_set, self._site
+                )
+            if not image_info.trashed:
                 # Leases on the other sites' shards do not cover this shard.
                 raise errors.ImageDataUnavailable(
                     f'image {image_info.image} is split across sites, and '
@@ -391,19 +491,12 @@ class Evictor:
                     f'{self._site} must keep its shard (its assigned part of '
                     'the image)'
                 )
-            if decisions.decide(self._records, image_info, self._site).allowed:
-                check_replica_count(image_info, shard_set)
-            return LeaseNeed.for_shards(
-                image_info.image, replica.manifest, shard_set, self._site
-            )
-        if image_info is None or not is_complete:
-            return LeaseNeed(replica.image, replica.manifest)
-        minimum = decisions.Placement(
-            self._records, image_info
-        ).required_other_replicas(
-            self._site, membership.members(self._records, ())
+        if not is_complete:
+            return LeaseNeed(*key)
+        members = membership.members(self._records, ())
+        return LeaseNeed(
+            *key, placement.required_other_replicas(self._site, members)
         )
-        return LeaseNeed(replica.image, replica.manifest, minimum)
 
     # -- shards -----------------------------------------------------------
     def trim_to_shard(self, image: str, manifest: bytes) -> int:
@@ -419,7 +512,7 @@ class Evictor:
         record = self._records.get('image', image)
         if record is None:
             return 0
-        image_info = read_image_info(record)
+        image_info = read_stored_image(self._records, record)
         shard_set = decisions.read_shard_set(self._records, image_info)
         stored_id = self._store.find_image_id(image_info.names, manifest)
         if (
@@ -427,7 +520,7 @@ class Evictor:
             or self._site not in shard_set.sites
             or manifest not in image_info.manifests
             or stored_id is None
-            or other_users(self._records.images_of(stored_id), image, manifest)
+            or len(users_of(self._records, stored_id, manifest)) > 1
         ):
             return 0
         key = stored_id, manifest
@@ -439,8 +532,8 @@ class Evictor:
         check_replica_count(image_info, shard_set)
         with self._leases.evicting(key):
             self._acquire(
-                image,
                 LeaseNeed.for_shards(image, manifest, shard_set, self._site),
+                [image_info],
             )
             self._leases.schedule_trim(key, shard)
             self._store.mark_partial(stored_id, manifest)

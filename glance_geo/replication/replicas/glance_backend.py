@@ -138,9 +138,13 @@ class GlanceBackend(ReplicaBackend, ImageController):
     # -- copies -----------------------------------------------------------
     def observe(self, image_info: ImageInfo) -> LocalReplica:
         store = image_info.properties.get(_PROPERTY) or self._stores.default
-        if store not in self._stores.names or any(
-            (location.site, location.store) == (self._site, store)
-            for location in image_info.site_local
+        if (
+            image_info.trashed
+            or store not in self._stores.names
+            or any(
+                (location.site, location.store) == (self._site, store)
+                for location in image_info.site_local
+            )
         ):
             return LocalReplica()
         return LocalReplica((store,))
@@ -237,7 +241,7 @@ class GlanceBackend(ReplicaBackend, ImageController):
         if not locations:
             return
         trash_since = self._records.trash_since_us
-        if read_image_info(record, trash_since, self._site).deleted:
+        if read_image_info(record, trash_since).deleted:
             for location in locations:
                 self._stores.delete(location.url, location.store)
                 self._acknowledge(record.id, location)

@@ -18,12 +18,11 @@ from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
     ImageInfo,
     find_by_manifest,
-    read_image_info,
+    read_stored_image,
 )
 from glance_geo.core.images.manifest import NAME_BYTES, Coverage
 from glance_geo.core.interfaces.chunks import ChunkCounts, LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.placement import policy
 from glance_geo.core.placement.shards import Shard, layout_id
 from glance_geo.core.records.record import Record
 from glance_geo.core.replicas.model import Replica
@@ -437,7 +436,11 @@ class ReplicaInventory:
             store.
         """
         record = self._records.get('image', image)
-        image_info = None if record is None else read_image_info(record)
+        image_info = (
+            None
+            if record is None
+            else read_stored_image(self._records, record)
+        )
         return (
             []
             if image_info is None
@@ -491,7 +494,7 @@ class ReplicaInventory:
         A shard is the subset of chunks that placement assigns to one site.
         """
         return (
-            image_info.properties.get('geo_policy') == policy.SPREAD
+            image_info.may_have_shards
             and decisions.decide(self._records, image_info, self._site).shard
             is not None
             and self._complete_shard(
@@ -510,7 +513,7 @@ class ReplicaInventory:
 
         :param tally: the image's local chunk counts
         """
-        if image_info.properties.get('geo_policy') != policy.SPREAD:
+        if not image_info.may_have_shards:
             return None
         shard = decisions.decide(
             self._records, image_info, self._site, False
@@ -619,8 +622,7 @@ class ReplicaInventory:
             record = self._records.get('image', image)
         except (errors.RecordCorrupt, errors.RecordTooNew):
             return  # already logged; must not block other images
-        # An image that may be in the trash needs its report for a restore.
-        if record and read_image_info(record, 0, self._site).deleted:
+        if record and read_stored_image(self._records, record).deleted:
             self.withdraw(image)
 
     def refresh_reports(self) -> Iterator[tuple[ImageInfo, bytes]]:
@@ -641,7 +643,11 @@ class ReplicaInventory:
                 record = self._records.get('image', image)
             except (errors.RecordCorrupt, errors.RecordTooNew):
                 continue  # already logged; must not block other images
-            image_info = None if record is None else read_image_info(record)
+            image_info = (
+                None
+                if record is None
+                else read_stored_image(self._records, record)
+            )
             if image_info is None or manifest not in image_info.manifests:
                 with self._lock:
                     self._reported.discard(key)
@@ -663,7 +669,7 @@ class ReplicaInventory:
             return counted
 
         for record in self.images_of(name):
-            image_info = read_image_info(record)
+            image_info = read_stored_image(self._records, record)
             for manifest in image_info.manifests:
                 key = _packed(image_info.image, manifest)
                 with self._lock:
@@ -682,7 +688,7 @@ class ReplicaInventory:
         """
         for record in self._records.images_of(image):
             self.withdraw(record.id)
-            for manifest in read_image_info(record).manifests:
+            for manifest in read_stored_image(self._records, record).manifests:
                 self.mark_changed(record.id, manifest)
 
     def withdraw(self, image: str, manifest: bytes | None = None) -> None:
@@ -746,10 +752,10 @@ class ReplicaInventory:
                         self._damaged.pop(replica, None)
 
     def _is_still_damaged(self, image: str, manifest: bytes) -> bool:
-        image_info = find_by_manifest(self._records.images_of(image), manifest)
+        image_info = find_by_manifest(self._records, image, manifest)
         if (
             image_info is None
-            or image_info.deleted
+            or image_info.trashed
             or not self.has_replica(image_info, manifest)
         ):
             return False

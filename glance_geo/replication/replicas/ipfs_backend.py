@@ -18,9 +18,9 @@ from glance_geo import logs
 from glance_geo.core import decisions, errors
 from glance_geo.core.images.image_info import (
     ImageInfo,
-    other_users,
-    read_image_info,
     read_images_under_id,
+    read_stored_image,
+    users_of,
 )
 from glance_geo.core.images.location import IPFSLocation
 from glance_geo.core.images.unreferenced import COPY, obsolete_references
@@ -253,20 +253,18 @@ class PinBackend(ReplicaBackend):
             for reference in listing.references_to(file)
             if reference.nonce == COPY
         }
+        # Pins have no leases, so all pins of an image in the trash stay.
         if downloaded and not (
-            decisions.decide(self._records, image_info, self._site).required
+            image_info.trashed
+            or decisions.decide(self._records, image_info, self._site).required
         ):
             for reference in downloaded:
-                others = other_users(
-                    self._records.images_of(reference.image),
-                    image_info.image,
-                    reference.cid,
-                )
+                users = users_of(self._records, reference.image, reference.cid)
                 if self._is_complete_at_home(
                     image_info, reference.cid
                 ) and not any(
-                    decisions.must_keep(self._records, other, self._site)
-                    for other in others
+                    decisions.must_keep(self._records, user, self._site)
+                    for user in users
                 ):
                     self._unpin(reference)
 
@@ -277,9 +275,7 @@ class PinBackend(ReplicaBackend):
         if not pinned and not unpin_requests:
             return
         images, deleted = read_images_under_id(
-            self._records.images_of(name),
-            self._records.trash_since_us,
-            self._site,
+            self._records.images_of(name), self._records.trash_since_us
         )
         deleted |= not images and has_only_deletion_marker(self._records, name)
         listed = {
@@ -367,10 +363,7 @@ class PinBackend(ReplicaBackend):
             )
         elif report := self._progress_report(image_info):
             self._reporter.publish(report)
-        # An image in the trash keeps its pin, and a restore needs the report.
-        elif not image_info.deleted or not any(
-            map(listing.references_to, self._in_this_store(image_info.removed))
-        ):
+        else:
             self._reporter.withdraw(image_info.image)
 
     def _flush_reports(self) -> float:
@@ -420,7 +413,9 @@ class PinBackend(ReplicaBackend):
         if image not in self.controller.fetches:
             return []
         record = self._records.get('image', image)
-        report = record and self._progress_report(read_image_info(record))
+        report = record and self._progress_report(
+            read_stored_image(self._records, record)
+        )
         return [report] if report else []
 
     def attempts(self) -> dict[str, FetchStatus]:

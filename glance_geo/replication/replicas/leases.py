@@ -244,7 +244,7 @@ class LeaseManager:
 
     def _find_image(self, image: str, manifest: bytes) -> ImageInfo | None:
         try:
-            return find_by_manifest(self._records.images_of(image), manifest)
+            return find_by_manifest(self._records, image, manifest)
         except (errors.RecordCorrupt, errors.RecordTooNew):
             return None
 
@@ -414,7 +414,7 @@ class LeaseOutcome:
             else 'no other site granted a lease to keep a replica'
         )
         reasons = '; '.join(reason for _, reason in self.refusals)
-        return f'{summary}: {reasons or "no other site is configured"}'
+        return f'{summary}: {reasons or "no other site can grant one"}'
 
 
 class LeaseClient:

@@ -108,6 +108,7 @@ class ChunkGarbageCollector:
     :param incomplete: called with the image ID of each replica that turns out
         to be incomplete
     :ivar error: why the last garbage collection or check failed, or None
+    :ivar has_evicted: whether the last run evicted a replica
     """
 
     def __init__(
@@ -130,6 +131,7 @@ class ChunkGarbageCollector:
         self._released = released
         self._incomplete = incomplete
         self.error: str | None = None
+        self.has_evicted = False
         # The evictable replicas, and whether they changed since the last run.
         self._evictable = _ReplicaKeys()
         self._evictable_changed = True
@@ -173,11 +175,13 @@ class ChunkGarbageCollector:
         for name in self._releaser.release_due(always):
             self.update_evictable(name)
         self._released()
+        evictions = self._evictor.stats.replicas
         self._evictor.free_space(
             self._evictable.images(),
             self._capacity.space_needed,
             self._capacity.capacity().pending,
         )
+        self.has_evicted = self._evictor.stats.replicas > evictions
         # Run to refresh the statistics, which include the evictable bytes.
         always |= self._evictable_changed
         self._evictable_changed = False
@@ -298,8 +302,16 @@ class StoreMaintenance:
             'Collection', lambda: self._collector.collect(always=False)
         )
         self.task.attempt('Compaction', self.compact)
-        self._rounds += 1
         self._is_in_round = False
+        if (
+            self._is_urgent
+            and self._collector.has_evicted
+            and not self._has_space()
+        ):
+            # Other images share the evicted chunks, so the upload needs more.
+            self._is_upload_waiting = True
+            return 0.0
+        self._rounds += 1
         return self._interval
 
     def collect(self) -> Any:
@@ -472,7 +484,7 @@ class NodeFileCleaner(ImageController):
 
     def image_changed(self, record: Record, image_info: ImageInfo) -> None:
         # IDs also come from other sites, so build paths only from valid UUIDs.
-        if image_info.deleted and _is_uuid(record.id):
+        if (image_info.deleted or image_info.trashed) and _is_uuid(record.id):
             for directory in self._directories:
                 self._remove(directory / record.id)
 

@@ -12,11 +12,11 @@ from glance_geo.core import errors
 from glance_geo.core.images.image_info import (
     ImageInfo,
     listed_locations,
-    read_image_info,
     read_images_under_id,
 )
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordReader, SiteRecords
+from glance_geo.core.records import trash
 from glance_geo.core.records.record import Record
 from glance_geo.replication.replicas.inventory import ReplicaInventory
 
@@ -44,22 +44,24 @@ def has_only_deletion_marker(records: RecordReader, image: str) -> bool:
 
 
 class Releaser:
-    """Marks local data of deleted images and removed locations as garbage."""
+    """Marks local data of deleted images and removed locations as garbage.
+
+    :ivar in_trash: the IDs under which this node stores images in the trash,
+        each with the observed time of its earliest deletion
+    """
 
     def __init__(
         self,
-        site: str,
         records: SiteRecords,
         store: LocalChunks,
         inventory: ReplicaInventory,
     ):
-        self._site = site
         self._records = records
         self._store = store
         self._inventory = inventory
         # Ids of images to look at in the next round.
         self._due: set[str] = set()
-        self._in_trash: set[str] = set()
+        self.in_trash: dict[str, int] = {}
         self._patrolled = ''
 
     def postpone(self, names: Collection[str]) -> None:
@@ -71,27 +73,24 @@ class Releaser:
         """
         self._due.update(names)
 
-    def release(self, name: str) -> list[ImageInfo]:
+    def release(self, name: str) -> None:
         """Mark an image's local data as garbage if no metadata lists it.
 
         The next garbage collection frees the space.
 
         :param name: the image ID under which the data is stored
-        :returns: the images that store data under this ID; there can be
-            several after an ID collision
         :raises RecordCorrupt, RecordTooNew: a record is unreadable, so nothing
             is marked
         """
         image_records = self._records.images_of(name)
         images, deleted = read_images_under_id(
-            image_records, self._records.trash_since_us, self._site
+            image_records, self._records.trash_since_us
         )
         deleted |= not image_records and has_only_deletion_marker(
             self._records, name
         )
-        if self._store.release_obsolete(
-            name, listed_locations(images), deleted
-        ):
+        listed = listed_locations(images)
+        if self._store.release_obsolete(name, listed, deleted):
             LOG.info(
                 'Image %s %s: the next garbage collection frees that data '
                 'on this node',
@@ -100,42 +99,57 @@ class Releaser:
                 if deleted
                 else 'no longer lists some of its data',
             )
-            # A concurrent change may move the image to the trash later, and a
-            # restore relies on the reports of the nodes.
-            for image_info in images:
-                if image_info.deleted:
-                    self._inventory.withdraw(image_info.image)
-        # Trash expires without any record change, so remember these images.
-        if any(
-            not (image_info.ready or image_info.deleted)
-            and read_image_info(record).deleted
-            and any(
-                self._inventory.has_replica(image_info, manifest)
-                for manifest in image_info.manifests
+        for image_info in images:
+            self._release_deleted(
+                name, image_info, {pair[0] for pair in listed}
             )
+        # Trash expires without any record change, so remember these images.
+        if deletions := [
+            receipt.observed_us
             for record, image_info in zip(image_records, images, strict=True)
-        ):
-            if name not in self._in_trash:
+            if image_info.trashed and (receipt := trash.receipt_of(record))
+            for manifest in image_info.manifests
+            if self._store.find_image_id([name], manifest)
+        ]:
+            if name not in self.in_trash:
                 LOG.info(
                     'Image %s is in the trash: this node keeps its data until '
-                    'the retention period ends',
+                    'the trash period ends, or until it needs the space',
                     name,
                 )
-            self._in_trash.add(name)
+            self.in_trash[name] = min(deletions)
         else:
-            self._in_trash.discard(name)
-        return images
+            self.in_trash.pop(name, None)
+
+    def _release_deleted(
+        self, name: str, image_info: ImageInfo, in_use: Collection[bytes]
+    ) -> None:
+        """Release a deleted image's data, even if its ID has other users."""
+        for location in image_info.released:
+            manifest = location.manifest
+            if manifest not in in_use and self._store.find_image_id(
+                [name], manifest
+            ):
+                self._store.drop_replica(name, manifest, [location.nonce])
+                self._inventory.report_evicted(name)
+        if image_info.deleted:
+            self._inventory.withdraw(image_info.image)
 
     def release_due(self, everything: bool) -> Iterator[str]:
         """Mark local data that the metadata no longer lists as garbage.
 
         :param everything: True checks all stored images. False checks only the
-            changed and postponed images, those in the trash, and the next few
-            of a rotating scan.
+            changed and postponed images, those whose trash period has ended,
+            and the next few of a rotating scan.
         :returns: the ID of each checked image
         """
         if not everything:
-            self._due |= {*self._in_trash, *self._patrol()}
+            self._due.update(self._patrol())
+            self._due.update(
+                name
+                for name, observed_us in self.in_trash.copy().items()
+                if observed_us <= self._records.trash_since_us
+            )
         while unchecked := self._store.take_unchecked(_UNCHECKED):
             self._due.update(unchecked)
         yield from self._release_all(sorted(self._due))
@@ -152,7 +166,7 @@ class Releaser:
         """
         for name in names:
             try:
-                images = self.release(name)
+                self.release(name)
             except (errors.RecordCorrupt, errors.RecordTooNew) as error:
                 # The record may still list the data, so keep it.
                 LOG.debug(
@@ -161,9 +175,6 @@ class Releaser:
                 self._due.add(name)
                 continue
             self._due.discard(name)
-            for image_info in images:
-                if image_info.deleted:
-                    self._inventory.withdraw(image_info.image)
             yield name
 
     def _patrol(self) -> list[str]:

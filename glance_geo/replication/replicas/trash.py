@@ -2,49 +2,19 @@
 """Measures the space that the trash uses, and detects mass deletions."""
 
 import collections
-from collections.abc import Iterable
 from typing import NamedTuple
 
-from glance_geo.core.images.image_info import ImageInfo, read_image_info
-from glance_geo.core.interfaces.records import RecordReader, RecordWriter
+from glance_geo.core.images.image_info import ImageInfo, read_stored_image
+from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records import trash
 from glance_geo.core.records.record import DeletionReceipt, Record
-from glance_geo.core.replicas import lookup
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.status import TrashStatus
-from glance_geo.replication.cluster import membership
+from glance_geo.replication.cluster.trashed_data import find_data
 from glance_geo.replication.replicas.watcher import ImageController
 from glance_geo.replication.runtime.clock import Clock
 
 _HOUR_US = 3_600_000_000
-
-
-def stored_bytes(
-    records: RecordReader, image: Record, sites: Iterable[Record]
-) -> dict[str, int]:
-    """Return the bytes that each site reports for an image in the trash.
-
-    Chunks that other images share are included.
-
-    :param sites: the records of the sites to consider
-    """
-    keepers = {
-        site.id: site
-        for site in sites
-        if trash.is_kept(image, 0, site.id) and not membership.retired(site)
-    }
-    image_info = read_image_info(image, 0)
-    stored = collections.Counter[str]()
-    reports, _ = lookup.read_available_reports(
-        records, image_info, membership.nodes_at(keepers.values())
-    )
-    for timed in reports:
-        if timed.report.present_chunks:
-            stored[timed.report.site] += timed.report.stored_bytes
-    for location in image_info.site_local:
-        if location.site in keepers:
-            stored[location.site] += image_info.size or 0
-    return dict(stored)
 
 
 class _Deletion(NamedTuple):
@@ -60,7 +30,7 @@ class TrashMonitor(ImageController):
     """
 
     def __init__(
-        self, clock: Clock, site: str, records: RecordWriter, threshold: int
+        self, clock: Clock, site: str, records: RecordReader, threshold: int
     ):
         self._clock = clock
         self._site = site
@@ -103,10 +73,10 @@ class TrashMonitor(ImageController):
             self._deletions.pop(record.id, None)
             return
         now_us = self._clock.time_us()
-        if trash.is_kept(record, self._records.trash_since_us, self._site):
-            stored = stored_bytes(
-                self._records, record, self._read(f'site/{self._site}')
-            )
+        image_info = read_stored_image(self._records, record)
+        if image_info.trashed:
+            sites = self._read(f'site/{self._site}')
+            stored = find_data(self._records, image_info, sites).stored
             self._deletions[record.id] = _Deletion(
                 receipt, sum(stored.values())
             )

@@ -15,7 +15,7 @@ from typing import Protocol
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import ImageInfo, read_image_info
+from glance_geo.core.images.image_info import ImageInfo, read_stored_image
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import (
@@ -261,6 +261,6 @@ class ImageWatcher:
                     self._notify(image)
 
     def _notify(self, image: Record) -> None:
-        image_info = read_image_info(image)
+        image_info = read_stored_image(self._records, image)
         for controller in self._controllers:
             controller.image_changed(image, image_info)

@@ -86,12 +86,16 @@ class ChunkStore(StoreState):
         domains = self.refs.domains([image], manifest)
         return self.index.project(domains[0]) if domains else project
 
-    def drop_replica(self, image: str, manifest: bytes) -> None:
+    def drop_replica(
+        self, image: str, manifest: bytes, uploads: Collection[str] = ()
+    ) -> None:
         """Release a downloaded replica's chunks for garbage collection.
 
-        An upload of the same image to this node is not affected.
+        :param uploads: the nonces of the uploads to release too; other uploads
+            of the same image to this node are not affected
         """
-        self.refs.drop(image, manifest, COPY)
+        for nonce in (*uploads, COPY):
+            self.refs.drop(image, manifest, nonce)
 
     def mark_partial(self, image: str, manifest: bytes) -> None:
         """Allow this node to keep only some chunks of an image uploaded here.

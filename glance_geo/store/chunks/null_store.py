@@ -99,7 +99,9 @@ class NullChunkStore:
     ) -> NoReturn:
         _raise_no_store()
 
-    def drop_replica(self, image: str, manifest: bytes) -> None:
+    def drop_replica(
+        self, image: str, manifest: bytes, uploads: Collection[str] = ()
+    ) -> None:
         """Do nothing, because this store has no replicas."""
 
     def replicas(self) -> set[tuple[str, bytes]]:

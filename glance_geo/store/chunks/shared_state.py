@@ -127,11 +127,12 @@ class StoreState:
         garbage.
 
         Uses the counts of the last garbage collection. Packs written since
-        then count in full.
+        then count in full, and so do those of running uploads.
         """
         live = dict(
             self.index.query(
-                'SELECT file, live FROM packs WHERE live IS NOT NULL'
+                'SELECT file, live FROM packs WHERE live IS NOT NULL AND file '
+                'NOT IN (SELECT file FROM sessions WHERE file NOT NULL)'
             )
         )
         return sum(
