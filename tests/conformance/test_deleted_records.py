@@ -12,7 +12,7 @@ import webob.exc
 from glance.common import exception
 
 from glance_geo.core import errors
-from glance_geo.core.records import trash
+from glance_geo.core.records import codec, trash
 from glance_geo.core.records.limits import MetadataLimits
 from glance_geo.core.records.observed_time import DAY_US, START_US
 from glance_geo.db import api
@@ -226,3 +226,37 @@ def test_stale_riak_index_does_not_collect_a_live_namespace(open_api):
         with mock.patch.object(backend, 'scan_and_get', stale_scan):
             assert not collect(calls, 8)
         assert calls.metadef_namespace_get(ADMIN, 'N')
+
+
+def delete_after_a_month(calls):
+    """Return the record of an image that an old site has just deleted."""
+    create(calls, IDS[0])
+    observe(calls.records, 30)
+    calls.image_destroy(ADMIN, IDS[0])
+    return calls.records.get('image', IDS[0])
+
+
+def test_merging_siblings_keeps_the_start_of_the_trash_period(
+    tmp_path, open_api
+):
+    url = shared_url('riak', tmp_path)
+    paris, rennes = (open_api(url, site) for site in SITES)
+    deleted = delete_after_a_month(paris)
+    paris.records.backend.put(
+        deleted.key, codec.encode(deleted.content), None, []
+    )
+    assert len(rennes.records.backend.get(deleted.key).values) == 2
+    merged = rennes.records.get('image', IDS[0])
+    assert trash.is_recent(merged, rennes.records.trash_since_us)
+
+
+@pytest.mark.parametrize('age_days', [0, 400])
+def test_an_imported_deletion_gets_one_full_trash_period(open_api, age_days):
+    deleted = delete_after_a_month(open_api('memory://'))
+    target = open_api('memory://', 'rennes').records
+    observe(target, age_days)
+    target.import_record(deleted)
+    for days, is_kept in ((6.9, True), (0.2, False)):
+        observe(target, days)
+        imported = target.get('image', IDS[0])
+        assert trash.is_recent(imported, target.trash_since_us) is is_kept
