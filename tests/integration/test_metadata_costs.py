@@ -92,7 +92,8 @@ def data_api(tmp_path):
         (create, Cost(round_trips=2, encodes=2)),
         (update, Cost(round_trips=4, encodes=2, decodes=3)),
         (tag, Cost(round_trips=6, encodes=3, decodes=4)),
-        (delete, Cost(round_trips=4, encodes=1, decodes=3)),
+        # One round trip reads the observed time for the receipt.
+        (delete, Cost(round_trips=5, encodes=1, decodes=3)),
     ],
 )
 def test_cost_of_a_request(data_api, operation, expected):

@@ -191,7 +191,8 @@ def test_calls_take_few_round_trips(many):
     )
     assert cost(data_api.image_member_find, user, image_id=id)[1] == 1
     assert cost(data_api.image_member_delete, user, member['id'])[1] <= 2
-    assert cost(data_api.image_destroy, user, id)[1] <= 2
+    # A deletion also reads the observed time.
+    assert cost(data_api.image_destroy, user, id)[1] <= 3
     assert (
         cost(
             data_api.metadef_namespace_create,
