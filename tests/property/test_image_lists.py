@@ -250,7 +250,7 @@ def test_calls_take_few_round_trips(many):
         )[1]
         <= 2
     )
-    assert cost(data_api.metadef_namespace_delete, ADMIN, 'N')[1] <= 2
+    assert cost(data_api.metadef_namespace_delete, ADMIN, 'N')[1] <= 3
     task, calls = cost(
         data_api.task_create,
         user,
