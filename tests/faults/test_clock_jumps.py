@@ -5,6 +5,7 @@ import pytest
 
 from glance_geo.core.records import observed_time
 from glance_geo.core.roles import Role
+from glance_geo.replication.cluster import membership
 
 MINUTE, HOUR, DAY = 60, 3600, 86_400
 DATA = bytes(range(256)) * 400
@@ -152,3 +153,16 @@ def test_a_jump_ends_no_task_and_no_prefetch_until_it_has_lasted(make_cloud):
     cloud.skip(DAY)
     cloud.skip(DAY)
     cloud.wait_for(lambda: remaining() == [False, False], 300)
+
+
+@pytest.mark.parametrize('days', [31, -400])
+def test_a_retirement_with_a_wrong_clock_revokes_the_right_keys(cloud, days):
+    paris, rennes, nantes = cloud
+    issued = paris.records.get('site', 'nantes').versions[0].signer.issued
+    cloud.remove(nantes)
+    paris.clock_error = days * 86_400
+    paris.run('site', 'retire', 'nantes', '--force')
+    paris.clock_error = 0
+    cloud.wait_for(lambda: rennes.status().retired == ['nantes'])
+    until = membership.revoked(rennes.records.get('site', 'nantes'))
+    assert issued <= until < rennes.records.now_us() + 86_400e6

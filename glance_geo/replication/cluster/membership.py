@@ -33,6 +33,8 @@ from glance_geo.replication.pki.certificates import Certificate
 
 LOG = logging.getLogger(__name__)
 
+# Less than the day by which other sites allow a revocation to be ahead.
+_CLOCK_TOLERANCE_US = 12 * 3600 * 1_000_000
 NODES_MAXIMUM = 16
 """Maximum number of nodes per site that other sites take into account."""
 Nodes = Mapping[NodeName, Address | None]
@@ -60,6 +62,24 @@ def revoked(record: Record | None) -> int:
     All of the site's certificates issued up to that time are revoked.
     """
     return 0 if record is None else record.extra.get(REVOKED, 0)
+
+
+def revocation_time(records: SiteRecords, site: str) -> int:
+    """Return a time that revokes all of a site's current certificates.
+
+    A revocation is permanent, so it must not follow a clock that has jumped.
+    It would then revoke future certificates, or leave the current ones valid.
+
+    :returns: microseconds since 1970
+    """
+    now_us, record = records.now_us(), records.get('site', site)
+    confirmed_us = records.observed.read().confirm(now_us)
+    signers = [version.signer for version in record.versions] if record else []
+    return max(
+        min(now_us, confirmed_us + _CLOCK_TOLERANCE_US),
+        0,
+        *(signer.issued for signer in signers if signer.site == site),
+    )
 
 
 def read_current(
@@ -333,7 +353,7 @@ def admit(records: SiteRecords, site: str, by: str) -> bool:
         change,
         extra=None
         if revoked(records.get('site', site))
-        else {REVOKED: records.now_us()},
+        else {REVOKED: revocation_time(records, site)},
     )
     return not records.replicates
 

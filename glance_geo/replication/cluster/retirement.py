@@ -25,7 +25,11 @@ from glance_geo.core.replicas.lookup import (
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import pruned_key
 from glance_geo.core.user_messages import shorten
-from glance_geo.replication.cluster.membership import nodes_at, retired
+from glance_geo.replication.cluster.membership import (
+    nodes_at,
+    retired,
+    revocation_time,
+)
 from glance_geo.replication.cluster.trashed_data import (
     find_data,
     has_other_source,
@@ -242,7 +246,7 @@ def retire(
         'site',
         site,
         lambda present: {'retired': {'by': by, 'at': now_us // 1_000_000}},
-        extra={REVOKED: now_us},
+        extra={REVOKED: revocation_time(records, site)},
     )
     remove_replica_reports(records, 'site', site)
     return lost

@@ -302,8 +302,15 @@ class PinBackend(ReplicaBackend):
                 self._version = object()
 
     def _is_complete_at_home(self, image_info: ImageInfo, cid: str) -> bool:
-        """Return True if the home site, which never evicts, has a file."""
+        """Return True if the home site, which never evicts, has a file.
+
+        The report of an edge home counts only for the images that it created.
+        """
         if not image_info.home or image_info.home == self._site:
+            return False
+        if image_info.home != image_info.origin and not decisions.is_core_site(
+            self._records, image_info.home
+        ):
             return False
         nodes = membership.nodes_of(
             self._records.get('site', image_info.home), image_info.home
