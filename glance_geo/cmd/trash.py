@@ -80,8 +80,8 @@ class TrashRestore(output.ShowOne):
     """Restore a deleted image from the trash.
 
     The restored image is private and has a new ID. Each image in the trash can
-    be restored only once. Run the command at the image's home site or at a
-    core site.
+    be restored only once. Run the command at the site that created the image,
+    or at a core site.
     """
 
     examples = ('trash restore debian-13',)
@@ -113,7 +113,7 @@ class TrashPurge(output.Lister):
     """Permanently delete images from the trash.
 
     At a core site, the command frees the image data at all sites. At an edge
-    site, it frees only the local data of images whose home is that site. The
+    site, it frees only the local data of images that it created. The
     next garbage collection returns the space.
     """
 

@@ -74,7 +74,7 @@ def _require_trashed(
     if not may_manage(records, home):
         raise errors.ConfigurationInvalid(
             f'the edge site {records.site} cannot restore or purge image '
-            f'{image}. Use its home site, {home}, or a core site'
+            f'{image}. Use its origin, {home}, or a core site'
         )
     return record
 
@@ -120,7 +120,7 @@ def purge(records: RecordStore, image: str) -> None:
     An edge site frees only its own replica.
 
     :raises ConfigurationInvalid: the image is not in the trash, or this site
-        is neither its home nor a core site
+        is neither its origin nor a core site
     """
 
     def change(present: Record | None) -> dict[str, Any]:
@@ -149,8 +149,8 @@ def restore(data_api: 'DataAPI', image: str, is_local: IsLocal) -> Record:
         because the node's agent may not have reported the replica yet
     :returns: the record of the new image
     :raises ConfigurationInvalid: the image is not in the trash, no site has
-        its data, it was restored before, or this site is neither its home nor
-        a core site
+        its data, it was restored before, or this site is neither its origin
+        nor a core site
     """
     from glance.context import RequestContext
 

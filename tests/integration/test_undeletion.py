@@ -6,6 +6,8 @@ import time
 from datetime import UTC, datetime
 
 import pytest
+from glance.common import exception
+from glance.context import get_admin_context
 
 from glance_geo.replication.cluster.recovery import Recovery
 from tests.cloud.images import PROJECT, RequestFailed
@@ -288,6 +290,23 @@ def test_p10_another_edge_sites_deletion_stays_and_counts_as_usage(cloud):
     with pytest.raises(RequestFailed, match='413'):
         paris.images.create(noise(3, 4 * MB))
     assert paris.has(by_edge)
+
+
+def test_the_scrubber_does_not_restore_an_image_that_was_purged_early(
+    make_cloud,
+):
+    (paris,) = cloud = make_cloud('paris')
+    purged, kept = [paris.images.create(noise(n, 600_000)) for n in (1, 2)]
+    context = get_admin_context(show_deleted=True)
+    for image in (purged, kept):
+        status = {'status': 'pending_delete'}
+        paris.api.db.image_update(context, image, status, purge_props=True)
+        settle(cloud)
+    squeeze(cloud, paris)
+    paris.api.db.image_restore(context, kept)
+    assert paris.images.download(kept)
+    with pytest.raises(exception.Conflict, match='purged'):
+        paris.api.db.image_restore(context, purged)
 
 
 # -- removing sites -----------------------------------------------------------

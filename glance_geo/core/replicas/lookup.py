@@ -25,7 +25,8 @@ from glance_geo.core.records.replica_index import (
     IndexPage,
 )
 from glance_geo.core.replicas.model import Replica
-from glance_geo.core.topology import NodeName
+from glance_geo.core.site_info import SiteInfo
+from glance_geo.core.topology import NodeName, node_name
 
 
 @dataclasses.dataclass(frozen=True)
@@ -162,6 +163,19 @@ def reports_at(
     """Return the reports of those nodes that have any data of an image."""
     reports, _ = read_available_reports(records, image_info, nodes)
     return [timed.report for timed in reports if timed.report.present_chunks]
+
+
+def reports_of_sites(
+    records: RecordReader, image_info: ImageInfo, sites: Iterable[Record]
+) -> list[Replica]:
+    """Do the same as ``reports_at`` for the nodes that site records list."""
+    nodes = (
+        node
+        for site in sites
+        for info in [SiteInfo.from_record(site)]
+        for node in info.nodes or [info.node or node_name(site.id)]
+    )
+    return reports_at(records, image_info, nodes)
 
 
 def _keys(image: str, owners: Iterable[str]) -> list[str]:

@@ -17,8 +17,7 @@ from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.core.replicas.lookup import reports_at
-from glance_geo.core.site_info import SiteInfo
+from glance_geo.core.replicas.lookup import reports_of_sites
 from glance_geo.db.calls import rows
 from glance_geo.db.calls.base import DataAPICalls
 from glance_geo.db.records import index_terms
@@ -79,14 +78,8 @@ class UsageCalls(DataAPICalls):
         if edge_sites != {records.site}:
             return True
         # This edge site deleted the image, so only other sites must keep it.
-        nodes = (
-            node
-            for site in records.list('site')
-            if site.id != records.site
-            for info in [SiteInfo.from_record(site)]
-            for node in info.nodes or [info.node or site.id]
-        )
-        return bool(reports_at(records, image_info, nodes))
+        others = (s for s in records.list('site') if s.id != records.site)
+        return bool(reports_of_sites(records, image_info, others))
 
     def _walk(self, owner_id: str) -> Iterator[Record]:
         return self._records.walk(

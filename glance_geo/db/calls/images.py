@@ -12,6 +12,7 @@ from glance.common import exception
 from glance.db import utils as db_utils
 
 from glance_geo.core import errors
+from glance_geo.core.images.image_info import read_stored_image
 from glance_geo.core.placement import policy
 from glance_geo.core.records import image_fields, trash, validation
 from glance_geo.core.records.families import (
@@ -22,6 +23,7 @@ from glance_geo.core.records.families import (
 from glance_geo.core.records.record import REMOVED, Record
 from glance_geo.core.records.resolution import conflicts, resolved_values
 from glance_geo.core.records.site_properties import property_fields
+from glance_geo.core.replicas import lookup
 from glance_geo.db.calls import baselines, rows
 from glance_geo.db.calls.base import DataAPICalls, check_4byte, now_us
 from glance_geo.db.calls.image_access import (
@@ -253,7 +255,7 @@ class ImageCalls(DataAPICalls):
                     f'cannot restore the image from {status} to active '
                     f'(wanted from_state=pending_delete)'
                 )
-            if trash.is_purged(record):
+            if trash.is_purged(record) or self._was_purged_early(record):
                 raise exception.Conflict(
                     'cannot restore the image: it was purged from the trash'
                 )
@@ -266,6 +268,18 @@ class ImageCalls(DataAPICalls):
             }
 
         self._update_image(image_id, change)
+
+    def _was_purged_early(self, record: Record) -> bool:
+        """Return True if the agents no longer report an image's chunks."""
+        records = self._records
+        image_info = read_stored_image(records, record)
+        if not image_info.manifests or image_info.has_http_location:
+            return False
+        sites = list(records.list('site'))  # Empty without an agent.
+        reports = lookup.reports_of_sites(records, image_info, sites)
+        return bool(sites) and not lookup.is_complete(
+            records, image_info, reports
+        )
 
     def image_destroy(self, context, image_id):
         if (tombstone := baselines.pop_tombstone(image_id)) is not None:

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Handles requests from other nodes for chunks of image data.
 
-A chunk is served only as part of an image that is not deleted, whose record
-lists the requested manifest, and whose placement policy allows the caller's
-site to store it. When several nodes download an image at once, each chunk is
-sent to one of them. The others are referred to that node, which applies the
-same rules.
+A chunk is served only as part of an image that is live or in the trash, whose
+record lists the requested manifest, and whose placement policy allows the
+caller's site to store it. When several nodes download an image at once, each
+chunk is sent to one of them. The others are referred to that node, which
+applies the same rules.
 """
 
 import contextlib

@@ -97,6 +97,11 @@ _NEAREST = 4
 # Glance does not notice that the process of an upload or an import has died.
 # It uses the same period to break the lock of an import.
 _ABANDONED_UPLOAD_SECONDS = 3600
+_STUCK_IN_TRASH = (
+    'the image is in the trash, and no other site can store it: free space at '
+    'another site, restore the image and change its placement, or delete it '
+    'permanently with "glance-geo trash purge"'
+)
 _NO_REACHABLE_SITE = 'no other site can be reached'
 # Maximum number of images listed in the status.
 _MAX_LISTED = 100
@@ -403,6 +408,13 @@ class ImageHandoff:
         deleters = decisions.deleting_edge_sites(self._records, image_info)
         members = {s for s in members - deleters if not placement.denial(s)}
         others = [report for report in reports if report.site in members]
+        stores = {
+            own.site for own in image_info.site_local
+        } - image_info.deleters
+        if stores == {self._site} and not (
+            image_info.locations or image_info.files
+        ):
+            raise HandoffBlocked(_STUCK_IN_TRASH)
         has_data = any(
             r.site == self._site and r.present_chunks for r in reports
         )
@@ -434,11 +446,7 @@ class ImageHandoff:
         try:
             self._assign_target(image_info, others, members)
         except HandoffBlocked as reason:
-            raise HandoffBlocked(
-                'no other site can store this image in the trash: restore it '
-                'and change its placement, free space at another site, or '
-                'delete it permanently with "glance-geo trash purge"'
-            ) from reason
+            raise HandoffBlocked(_STUCK_IN_TRASH) from reason
 
     def _shard_leases(
         self,
