@@ -121,8 +121,8 @@ def collect(
                 work,
                 'the manifests of these images are damaged: '
                 f'{", ".join(result.blocked)}. Garbage collection is blocked '
-                'until you run "glance-geo store check --repair" or delete '
-                'the images',
+                'until you run "glance-geo store check --repair", or delete '
+                'the images and purge them from the trash',
                 logging.ERROR,
             )
         else:
