@@ -17,6 +17,7 @@ from oslo_utils import timeutils
 from studylib.clock import Clock, Process
 
 from glance_geo.assembly import agent as assembly
+from glance_geo.core.records import codec
 from glance_geo.core.topology import Address
 from glance_geo.db.records import node_registry
 from glance_geo.operations import backups, join
@@ -31,6 +32,7 @@ from tests.cloud import environment, network, programs
 
 # A command or request that takes longer than this is taken to hang.
 _HANG_SECONDS = 1800
+_DECODED_RECORDS = 2048
 
 
 class _NodeProcess(Process):
@@ -79,6 +81,12 @@ def _token_credentials(*arguments):
     return programs.current().credentials
 
 
+def _cached(decode):
+    """Decode each stored value once, although all nodes read it many times."""
+    cached = functools.lru_cache(_DECODED_RECORDS)(decode)
+    return lambda value, stamp=0: cached(bytes(value), stamp).copy()
+
+
 def _utcnow(with_timezone=False):
     now = datetime.datetime.fromtimestamp(time.time(), datetime.UTC)
     return now if with_timezone else now.replace(tzinfo=None)
@@ -108,6 +116,7 @@ class Simulation(environment.Environment):
             sleep=time.sleep,
         )
         self._bind(backups, 'create', clock=time.time)
+        self.patch(codec, 'decode', _cached(codec.decode))
         self.patch(timeutils, 'utcnow', _utcnow)
         self.patch(random, 'random', self._rng.random)
         self.patch(secrets, 'token_bytes', self._rng.randbytes)

@@ -268,9 +268,10 @@ class Checks:
         before = self._core.records.replication.vector()
         for node in self._cloud:
             node.requests.clear()
-        self._cloud.sleep(_QUIET_SECONDS)
-        if self._core.records.replication.vector() != before:
-            yield 'the sites keep writing metadata'
-        for node in self._cloud:
-            if unexpected := set(node.requests) - _IDLE_ROUTES:
-                yield f'{node} keeps serving {sorted(unexpected)}'
+        for _ in range(0, _QUIET_SECONDS, 5):
+            self._cloud.sleep(5)
+            if self._core.records.replication.vector() != before:
+                yield 'the sites keep writing metadata'
+            for node in self._cloud:
+                if unexpected := set(node.requests) - _IDLE_ROUTES:
+                    yield f'{node} keeps serving {sorted(unexpected)}'

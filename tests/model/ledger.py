@@ -79,7 +79,10 @@ class Image:
 
     def is_stored_at(self, nodes):
         """Return True if some nodes together have all data."""
-        return self.chunks_at(nodes) == self.chunks
+        missing = sorted(self.chunks)
+        for node in nodes:
+            missing = missing and self._view(node).missing(missing)
+        return not missing
 
 
 class Ledger:

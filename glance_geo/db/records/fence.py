@@ -92,7 +92,7 @@ class _File:
         none.
         """
         try:
-            with open(self._path, 'rb') as file:
+            with open(self._path, 'rb', buffering=0) as file:
                 return _parse(file.read(_BYTES))
         except FileNotFoundError:
             return '', 0
