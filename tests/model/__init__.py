@@ -7,8 +7,9 @@ checks the guarantees. FoundationDB and TigerBeetle are tested in this way.
 
 - ``history``: generates, runs and shortens histories
 - ``actions``: the steps of a history
+- ``thief``: the attacks of a stolen edge site
 - ``ledger``: the expected state of each image
 - ``checks``: compares the cloud with the ledger
 
-``python -m tests.model SEED...`` runs histories outside of pytest.
+``python -m tests.model SEEDS...`` runs histories outside of pytest.
 """

@@ -19,10 +19,12 @@ from glance_geo.operations.adoption.cleanup import OldCopyDeleter
 from glance_geo.operations.adoption.copier import ImageCopier
 from glance_geo.operations.adoption.verification import GeoStore
 from tests.cloud.images import RequestFailed
-from tests.model.ledger import Image
+from tests.model.ledger import PLACEMENT, Image, Write, shown_at, values_at
+from tests.model.thief import Thief
 from tests.support.migrations import Files
 
 _DAY = 86_400
+_LONG_JUMPS = (31 * _DAY, -400 * _DAY)
 _MIN_SITES = 2
 # The time after which an operator interrupts a command that waits.
 _COMMAND_SECONDS = 300
@@ -34,16 +36,29 @@ WEIGHTS = {}
 """The relative frequency of each action, by name."""
 
 
-def action(weight, needs_image=False):
-    """Register a method of ``Actions`` as a possible step."""
+FAULTS = set()
+"""The actions that can happen to a stolen node too."""
+SETTLE_SECONDS = 1500
+"""Longer than the longest backoff, which is 15 minutes plus jitter."""
+
+
+def action(weight, needs_image=False, needs_trust=False, is_fault=False):
+    """Register a method of ``Actions`` as a possible step.
+
+    :param needs_trust: the manual says to revert a stolen site first
+    """
 
     def register(method):
         def run(self, node, image, rng):
+            if needs_trust and self._ledger.has_thief:
+                return
             if image or not needs_image:
                 with contextlib.suppress(RequestFailed):
                     method(self, node, image, rng)
 
         WEIGHTS[method.__name__] = weight
+        if is_fault:
+            FAULTS.add(method.__name__)
         return run
 
     return register
@@ -63,13 +78,15 @@ class Actions:
         self._cloud, self._ledger = cloud, ledger
         self._require = ledger.require
         self._backups, self._pauses = {}, []
-        self._full = set()
+        self._full, self._resumed = set(), set()
+        self._retained = {}
+        self._thief = None
 
     def _site(self, node):
         return [other for other in self._cloud if other.site == node.site]
 
     def _others(self, node):
-        return [other for other in self._cloud if other.site != node.site]
+        return [n for n in self._ledger.honest if n.site != node.site]
 
     def _core(self, node, rng):
         """Return a running node of another core site, or None."""
@@ -109,60 +126,104 @@ class Actions:
             )
         )
 
+    def _create(self, node, **values):
+        name = f'image-{self.label}'
+        id = node.images.create(name=name, **values)
+        image = Image(id, self.label, node.site, zone=values.get('geo_zones'))
+        image.writes.append(Write('name', name, node))
+        return self._ledger.add(node, image)
+
+    @contextlib.contextmanager
+    def _changing(self, node, image):
+        """Enclose a request that only owners may make to a protected image."""
+        was_protected = shown_at(node, image).get('protected')
+        yield
+        self._require(
+            image.has_owner_rights(node)
+            or image.is_uncertain
+            or not was_protected,
+            'rule 2: only its origin and core sites change a protected image',
+            (node, image),
+        )
+
+    def _update(self, node, image, **values):
+        shown = shown_at(node, image)
+        changes = {k: v for k, v in values.items() if v != shown.get(k)}
+        if not changes:
+            return
+        # Even a request that fails can have reached the home site.
+        image.requested.update(values.items())
+        # Names are unique, so the ledger can tell which ones are concurrent.
+        replaced = values_at(node, image, 'name')
+        image.writes = [
+            write
+            for write in image.writes
+            if write.attribute not in values
+            or write.attribute == 'name'
+            and not (write.value in replaced or self._ledger.stolen)
+        ]
+        with self._changing(node, image):
+            node.images.update(image.id, **values)
+        # A concurrent change wins against a removal, without a conflict.
+        image.writes += [
+            Write(name, value, node)
+            for name, value in changes.items()
+            if value is not None
+        ]
+
     @action(8)
     def create(self, node, _, rng):
         """Create an image. One in five stays queued, as a snapshot does."""
-        placement = self._placement(node, rng)
-        name = f'image-{self.label}'
-        image = Image(
-            node.images.create(name=name, **placement),
-            self.label,
-            names={name},
-            zone=placement.get('geo_zones'),
-        )
-        self._ledger.images[self.label] = image
-        if rng.random() < 0.8:
+        placement, is_queued = self._placement(node, rng), rng.random() >= 0.8
+        is_protected = rng.random() < 0.25
+        image = self._create(node, protected=is_protected, **placement)
+        if not is_queued:
             self.upload(node, image, rng)
 
     @action(2, needs_image=True)
     def upload(self, node, image, rng):
         data = rng.randbytes(rng.randrange(20_000, 400_000))
-        node.images.upload(image.id, data)
-        if self._require(
-            image.data is None or image.is_uncertain,
-            'an image accepts one upload',
-            image,
-        ):
+        with self._changing(node, image):
+            node.images.upload(image.id, data)
+        if image.data is None or image.is_uncertain:
             image.record_upload(node, data)
+        elif self._require(
+            self._resumed, 'an image accepts one upload', image
+        ):
+            second = Image(image.id, -self.label, image.origin)
+            second.record_upload(node, data)
+            self._ledger.second_uploads.append(second)
 
     @action(5, needs_image=True)
     def read(self, node, image, rng):
         """Download an image at up to three nodes, while other steps go on."""
-        for reader in (node, *rng.choices([*self._cloud], k=2)):
+        for reader in (node, *rng.choices(self._ledger.honest, k=2)):
             read = self._cloud.background(_download, reader, image)
             self.pending.append((read, image))
 
     @action(3, needs_image=True)
     def place(self, node, image, rng):
-        names = ('geo_policy', 'geo_replicas', 'geo_sites', 'geo_zones')
-        placement = dict.fromkeys(names) | self._placement(node, rng)
-        # Even a request that fails can have reached the home site.
+        placement = dict.fromkeys(PLACEMENT) | self._placement(node, rng)
         if placement['geo_zones'] != image.zone:
             image.zone = None
-        node.images.update(image.id, **placement)
+        self._update(node, image, **placement)
 
     @action(3, needs_image=True)
     def rename(self, node, image, rng):
-        name = f'image-{image.label}-{self.label}'
-        replaced = names_at(node, image)
-        node.images.update(image.id, name=name)
-        image.names = image.names - replaced | {name}
+        self._update(node, image, name=f'image-{image.label}-{self.label}')
 
-    @action(4, needs_image=True)
+    @action(2, needs_image=True)
+    def protect(self, node, image, rng):
+        """Protect an image, or remove its protection."""
+        is_protected = shown_at(node, image).get('protected')
+        self._update(node, image, protected=not is_protected)
+
+    @action(5, needs_image=True)
     def delete(self, node, image, rng):
         was_active = node.images.show(image.id).status == 'active'
         node.images.delete(image.id)
-        image.is_in_trash = was_active and not image.deleted_by
+        if not image.deleted_by:
+            image.is_in_trash = was_active
         image.deleted_by.append(node)
         self._excuse_early_purges()
 
@@ -175,7 +236,7 @@ class Actions:
             self._succeeds(node, 'image', 'evict', image.id)
             self._succeeds(node, 'store', 'gc')
 
-        for each in filter(_is_running, self._cloud):
+        for each in filter(_is_running, self._ledger.honest):
             self.pending.append(
                 (self._cloud.background(evict_at, each), image)
             )
@@ -196,28 +257,38 @@ class Actions:
     def restore_from_trash(self, node, image, rng):
         result = self._succeeds(node, 'trash', 'restore', image.id)
         if result:
-            self.record_restore(image, result.output['id'])
+            self.record_restore(node, image, result.output['id'])
 
-    def record_restore(self, image, id):
+    def record_restore(self, node, image, id):
         """Expect a deleted image's data under a new ID."""
         if any(other.id == id for other in self._ledger):
             return  # Two sites have restored the image concurrently.
         restored = dataclasses.replace(
-            image, id=id, label=self.label, names=set(), deleted_by=[]
+            image, id=id, label=self.label, origin=node.site, writes=[]
         )
-        restored.data_id = image.data_id
-        restored.is_in_trash = image.is_in_trash = False
+        restored.data_id, restored.deleted_by = image.data_id, []
+        self._end_trash_period(image)
+        restored.is_in_trash = False
         restored.is_destroyed = not self._require(
-            image.is_stored_at(self._cloud), 'a restore finds the data', image
-        )
-        self._ledger.images[self.label] = restored
+            image.is_stored_at(self._ledger.honest)
+            or self._ledger.has_thief
+            or image.is_uncertain,
+            'rule 1: a restore finds the data',
+            image,
+        ) or not image.is_stored_at(self._ledger.honest)
+        self._ledger.add(node, restored)
+
+    def _end_trash_period(self, image):
+        image.is_in_trash = False
+        # The ledger does not know of a thief's deletions.
+        image.is_uncertain |= not image.deleted_by
 
     @action(1, needs_image=True)
     def purge(self, node, image, rng):
         if self._succeeds(node, 'trash', 'purge', image.id):
             for other in self._ledger:
                 other.is_uncertain |= other.data_id == image.id != other.id
-            image.is_in_trash = False
+            self._end_trash_period(image)
 
     @action(0.5)
     def adopt(self, node, _, rng):
@@ -245,8 +316,8 @@ class Actions:
         )
         for outcome in (*copier.run([id]), *OldCopyDeleter(*parts).run([id])):
             self._require(not outcome.is_problem, 'adoption works', outcome)
-        self._ledger.images[self.label] = Image(id, self.label)
-        self._ledger.images[self.label].record_upload(node, data)
+        image = self._ledger.add(node, Image(id, self.label, node.site))
+        image.record_upload(node, data)
 
     # -- operators: backups -----------------------------------------------
     @action(2)
@@ -254,23 +325,71 @@ class Actions:
         directory = node.directory / 'backup'
         stored = [i for i in self._ledger if i.data and node.has(i.id)]
         result = node.attempt('backup', 'create', directory)
-        if result.output:
-            uncovered = result.output['not_covered']
-            self._backups[node] = [
-                image
-                for image in stored
-                if image.must_be_stored and image.id not in uncovered
-            ]
+        if not result.output:
+            return
+        self._backups[node] = [
+            image
+            for image in stored
+            if image.must_be_stored
+            and not (image.deleted_by or self._ledger.has_thief)
+            and image.id not in result.output['not_covered']
+        ]
+        # The retention period is much longer than a history.
+        rows = node.run('backup', 'list', directory)
+        kept = {row['id'] for row in rows if row['has_data']}
+        listed = {row['id'] for row in rows if not row['deleted']}
+        for id in self._retained.get(node, set()) - listed:
+            self._require(
+                id in kept, 'rule 3: a backup keeps deleted images', (node, id)
+            )
+        self._retained[node] = kept
 
-    @action(1.5)
+    @action(1, needs_image=True)
+    def back_up_with_wrong_clock(self, node, image, rng):
+        """Back up, delete an image, and back up during and after a jump."""
+        self.back_up(node, image, rng)
+        self.delete(node, image, rng)
+        before = node.clock_error
+        for error in (before, *rng.sample(_LONG_JUMPS, 2))[rng.randrange(2) :]:
+            node.clock_error = error
+            self.back_up(node, image, rng)
+        node.clock_error = before
+        self.back_up(node, image, rng)
+
+    @action(1.5, needs_trust=True)
     def replace_disk(self, node, _, rng):
         """Lose a disk, and restore a backup or copy another site's records."""
+        self._replace_disk(node, rng)
+
+    @action(1, needs_trust=True)
+    def upload_twice(self, node, _, rng):
+        """Restore a site's backup of a queued image that is now active, resume
+        the site while it is disconnected, and upload other data.
+        """
+        if _has_server(node):
+            return
+        image = self._create(node)
+        self._cloud.sleep(2)
+        self.back_up(node, image, rng)
+        first = rng.choice([n for n in self._cloud if not n.is_suspended])
+        self.upload(first, image, rng)
+        self.read(first, image, rng)
+        self._cloud.sleep(rng.choice((0.01, 5, 5)))
+        if node in self._backups:
+            self._cloud.isolate(node)
+            self._replace_disk(node, rng)
+            node.run('site', 'resume')
+            self._resumed.add(node)
+            self.upload(node, image, rng)
+
+    def _replace_disk(self, node, rng):
         shares_metadata = _has_server(node)
         if not (shares_metadata or node in self._backups):
             self.heal(node, None, rng)
         survivors = [other for other in self._cloud if other is not node]
         if not shares_metadata:
             self._ledger.record_lost_metadata(node, survivors)
+            self._ledger.restored.add(node)
         node.lose_disk()
         self._cloud.sleep(_EVICTION_SECONDS)
         self._ledger.record_lost_data(survivors)
@@ -303,19 +422,41 @@ class Actions:
         node.restart()
 
     # -- operators: sites, nodes and keys ---------------------------------
-    @action(1)
+    @action(1.5, needs_trust=True)
     def drain_and_cancel(self, node, _, rng):
+        zones = {
+            image: shown_at(node, image).get('geo_zones')
+            for image in self._ledger
+            if image.data and image.is_stored_at([node])
+        }
         if self._succeeds(node, 'site', 'drain'):
             for image in self._ledger:
-                self._require(
-                    not image.must_be_stored
-                    or image.is_stored_at(self._others(node)),
-                    'a drained site can be switched off',
-                    image,
-                )
+                self._check_drained(node, image, zones.get(image))
         self._succeeds(node, 'site', 'drain', '--cancel')
 
-    @action(0.7)
+    def _check_drained(self, node, image, zone):
+        """:param zone: the image's zone, if the site had a replica of it"""
+        if not image.must_be_stored:
+            return
+        others = self._others(node)
+        self._require(
+            image.is_stored_at(others),
+            'rule 1: a drain moves the trash too'
+            if image.deleted_by
+            else 'a drained site can be switched off',
+            image,
+        )
+        inside = [n for n in others if self._ledger.zones[n.site] == zone]
+        self._require(
+            image.deleted_by
+            or zone != self._ledger.zones[node.site]
+            or zone != shown_at(node, image)['geo_zones']
+            or image.is_stored_at(inside),
+            'rule 2: a drain leaves a replica inside the zones',
+            image,
+        )
+
+    @action(0.7, needs_trust=True)
     def leave(self, node, _, rng):
         if not self._may_go(node):
             return
@@ -324,13 +465,45 @@ class Actions:
         else:
             self._succeeds(node, 'site', 'drain', '--cancel')
 
-    @action(0.7)
+    @action(1, needs_trust=True)
+    def heal_and_leave(self, node, _, rng):
+        if not self._may_go(node):
+            return
+        self.heal(node, None, rng)
+        self._cloud.sleep(10)
+        if not all(self._may_move(node, image) for image in self._ledger):
+            return
+        result = node.attempt('site', 'leave', timeout=SETTLE_SECONDS)
+        if self._require(
+            not result.status,
+            'rule 2: a site can leave a healthy cloud',
+            (node, result.messages),
+        ):
+            self._remove_site(node)
+        else:
+            self._succeeds(node, 'site', 'drain', '--cancel')
+
+    def _may_move(self, node, image):
+        """Return True if an image is no reason for a site to stay."""
+        if not image.data or not image.chunks_at(self._site(node)):
+            return True
+        zones = {
+            None,
+            *(self._ledger.zones[n.site] for n in self._others(node)),
+        }
+        return image.is_intact and not any(
+            (name == 'geo_zones' and value not in zones)
+            or (name == 'geo_policy' and value in ('local', 'sites'))
+            for name, value in image.requested
+        )
+
+    @action(0.7, needs_trust=True)
     def retire(self, node, _, rng):
         core = self._may_go(node) and self._core(node, rng)
         if core and self._succeeds(core, 'site', 'retire', node.site):
             self._remove_site(node)
 
-    @action(0.7)
+    @action(0.7, needs_trust=True)
     def lose_site(self, node, _, rng):
         """Destroy a site, and retire it by force."""
         core = self._may_go(node) and self._core(node, rng)
@@ -338,30 +511,20 @@ class Actions:
             self._destroy_site(node)
             self._insist(core, 'site', 'retire', node.site, '--force')
 
-    @action(0.7)
-    def revert(self, node, _, rng):
-        """Report an edge site as stolen, and revert all of its changes."""
-        core = self._may_go(node) and self._core(node, rng)
-        if not core or node.role is Role.CORE:
+    @action(1, needs_image=True, needs_trust=True)
+    def lose_site_behind_edge(self, node, image, rng):
+        """Lose a core site whose last writes have reached only an edge."""
+        edges = [n for n in self._others(node) if n.role is Role.EDGE]
+        edges = [n for n in edges if _is_running(n)]
+        if node.role is Role.EDGE or not edges or not self._may_go(node):
             return
-        for image in self._ledger:
-            record = node.records.get('image', image.id)
-            image.is_uncertain |= bool(record) and any(
-                name.startswith(f'{node.site}.') for name in record.seen
-            )
-            image.zone = None if image.is_uncertain else image.zone
-        self._destroy_site(node)
-        rows = self._insist(
-            core, 'site', 'revert', node.site, '--since', '2000-01-01'
-        )
-        restored = {r['record'] for r in rows if r['outcome'] == 'restored'}
-        for image in self._ledger:
-            if f'image/{image.id}' in restored:
-                self._require(
-                    image.is_stored_at(self._cloud),
-                    'a restore finds the data',
-                    image,
-                )
+        edge = rng.choice(edges)
+        self._cloud.isolate(node, edge)
+        self.rename(node, image, rng)
+        self.delete(node, rng.choice([*self._ledger]), rng)
+        self._cloud.sleep(5)
+        self.lose_site(node, image, rng)
+        self._update(edge, image, kernel_id=f'kernel-{self.label}')
 
     def _insist(self, node, *words):
         """Run a command, after repairing all faults if that is necessary."""
@@ -416,17 +579,91 @@ class Actions:
         if core := self._core(node, rng):
             self._succeeds(core, 'keys', 'revoke', node.site)
 
+    # -- a stolen edge site -----------------------------------------------
+    @action(2, needs_trust=True)
+    def steal(self, node, _, rng):
+        """Hand an edge site over to a thief, preferably the step's site."""
+        edges = [n for n in (node, *self._cloud) if n.role is Role.EDGE]
+        if edges and self._may_go(edges[0]):
+            self._ledger.record_theft(edges[0].site)
+            self._thief = Thief(self._cloud, self._ledger, edges[0].site)
+            self._cloud.sleep(_EVICTION_SECONDS)
+            self._ledger.record_lost_data(self._ledger.honest)
+
+    @action(8, needs_image=True)
+    def misuse_api(self, node, image, rng):
+        if self._thief:
+            self._thief.misuse_api(image, rng)
+
+    @action(8, needs_image=True)
+    def send_messages(self, node, image, rng):
+        if self._thief:
+            self._thief.send_messages(image, rng)
+
+    @action(4, needs_image=True)
+    def report_false_replicas(self, node, image, rng):
+        """Lie about a replica, and have the honest sites evict theirs."""
+        if self._thief:
+            self._thief.report_false_replicas(image, rng)
+            self._cloud.sleep(2)
+            self.evict(node, image, rng)
+
+    @action(10, needs_image=True)
+    def forge_records(self, node, image, rng):
+        if self._thief:
+            self._thief.forge_records(image, rng)
+
+    @action(4)
+    def revert(self, node, _, rng):
+        """Retire the stolen site, and revert all of its changes."""
+        if not self._thief:
+            return
+        stolen = self._thief.nodes[0]
+        if not self._core(stolen, rng):
+            self.heal(node, None, rng)
+        core = self._core(stolen, rng)
+        self._thief = None
+        self._remove_site(stolen)
+        words = 'site', 'revert', stolen.site, '--since', '2000-01-01'
+        problem = self._revert_problem(core.attempt(*words))
+        if problem:
+            self.heal(node, None, rng)
+            self._cloud.sleep(60)
+            problem = self._revert_problem(core.attempt(*words))
+        self._require(not problem, 'P10: a revert succeeds', problem)
+
+    def _revert_problem(self, result):
+        """Return an error of ``site revert`` that no fault explains."""
+        if result.output is None:
+            return result.messages
+        outcomes = {row['record']: row['outcome'] for row in result.output}
+        problem = None
+        for image in self._ledger:
+            outcome = outcomes.get(f'image/{image.id}')
+            self._require(
+                outcome != 'restored'
+                or image.is_uncertain
+                or image.is_stored_at(self._cloud),
+                'rule 1: a restore finds the data',
+                image,
+            )
+            if outcome == 'failed':
+                if image.is_intact and not image.deleted_by:
+                    problem = result.messages
+                image.is_uncertain |= image.is_destroyed
+        return problem
+
     # -- faults -----------------------------------------------------------
-    @action(2)
+    @action(2, is_fault=True)
     def partition(self, node, _, rng):
         self._cloud.isolate(node, rng.choice([*self._cloud]))
 
-    @action(1)
+    @action(1, is_fault=True)
     def cut_link(self, node, _, rng):
         other = rng.choice(self._others(node))
         self._cloud.cut(node, other, both_ways=rng.random() < 0.5)
 
-    @action(0.5)
+    @action(0.5, is_fault=True)
     def flap(self, node, _, rng):
         before = set(self._cloud.cuts)
         for _ in range(rng.randrange(3, 10)):
@@ -435,28 +672,28 @@ class Actions:
             self._cloud.cuts &= before
             self._cloud.sleep(rng.uniform(0.05, 0.5))
 
-    @action(1)
+    @action(1, is_fault=True)
     def slow_links(self, node, _, rng):
         """Make downloads so slow that later faults interrupt them."""
         self._cloud.environment.network.bytes_per_second = _SLOW_LINK
 
-    @action(2)
+    @action(2, is_fault=True)
     def crash(self, node, _, rng):
         """Kill a node. Half of the time, its agent stays down."""
         node.kill()
         if rng.random() < 0.5:
             node.start()
 
-    @action(1)
+    @action(1, is_fault=True)
     def restart(self, node, _, rng):
         node.restart()
 
-    @action(0.7)
+    @action(0.7, is_fault=True)
     def suspend(self, node, _, rng):
         if node.agent:
             node.suspend()
 
-    @action(1)
+    @action(1, is_fault=True)
     def fill_disk(self, node, _, rng):
         self._full.add(node)
         self._excuse_early_purges()
@@ -472,12 +709,15 @@ class Actions:
             ):
                 image.is_in_trash = False
 
-    @action(1)
+    @action(1, is_fault=True)
     def jump_clock(self, node, _, rng):
-        jumps = (20, -20, 3600, -3600, 31 * _DAY, -400 * _DAY)
-        node.clock_error = rng.choice(jumps)
+        """Set a clock wrong. If it is far ahead, run the periodic cleanup."""
+        node.clock_error = rng.choice((20, -20, 3600, -3600, *2 * _LONG_JUMPS))
+        if node.clock_error > _DAY:
+            self._cloud.sleep(65)  # Agents cache the time for a minute.
+            self._succeeds(node, 'store', 'gc')
 
-    @action(5)
+    @action(5, is_fault=True)
     def heal(self, node, _, rng):
         """Repair all links, clocks and disks, and resume all work."""
         self._cloud.heal()
@@ -512,13 +752,3 @@ def _has_server(node):
 
 def _is_running(node):
     return node.agent is not None and not node.is_suspended
-
-
-def names_at(node, image):
-    """Return an image's name at a node, and the names in conflict with it."""
-    record = node.records.get('image', image.id)
-    return (
-        {v.data for v in record.fields.get('name', {}).values()}
-        if record
-        else set()
-    )

@@ -2,15 +2,14 @@
 """Compares a cloud with the ledger: after each step, and after healing."""
 
 import functools
-import hashlib
 
 from glance_geo.core.records import digests
 from glance_geo.core.roles import Role
 from tests.cloud.images import RequestFailed
-from tests.model.actions import names_at
+from tests.model import thief
+from tests.model.actions import SETTLE_SECONDS
+from tests.model.ledger import ATTRIBUTES, shown_at, values_at
 
-# Longer than the longest backoff, which is 15 minutes plus jitter.
-_SETTLE_SECONDS = 1500
 _QUIET_SECONDS = 60
 # Requests that an idle cloud makes, to detect changes and failures.
 _IDLE_ROUTES = {
@@ -31,12 +30,18 @@ class Checks:
 
     def after_step(self):
         """Check what must hold at every instant, even during faults."""
+        honest = self._ledger.honest
         for image in self._ledger:
             self._require(
-                not image.must_be_stored or image.is_stored_at(self._cloud),
-                'P8: the last replica stays',
+                not image.must_be_stored or image.is_stored_at(honest),
+                'rule 1: the last replica of a deleted image stays'
+                if image.deleted_by or self._is_deleted_by_thief(image)
+                else 'P8: the last replica stays',
                 image,
             )
+            if self._ledger.stolen and not image.is_uncertain:
+                for node in honest:
+                    self._check_containment(node, image)
             outside = [
                 node
                 for node in self._cloud
@@ -50,18 +55,55 @@ class Checks:
         for read, image in self._actions.pending:
             self._require(
                 not read.done()
-                or read.result() in (None, image.data)
+                or read.result() in (None, *self._uploads_to(image))
                 or image.is_uncertain,
                 'P2: a download has the original bytes',
                 image,
             )
+
+    def _uploads_to(self, image):
+        uploads = image, *self._ledger.second_uploads
+        return [upload.data for upload in uploads if upload.id == image.id]
+
+    def _is_deleted_by_thief(self, image):
+        return self._ledger.stolen and any(
+            shown_at(node, image).get('is_deleted')
+            for node in self._ledger.honest
+        )
+
+    def _check_containment(self, node, image):
+        """Check what a thief cannot change, even before the revert."""
+        shown = shown_at(node, image)
+        if not shown:
+            return
+        self._require(
+            shown['hash'] in (None, *image.hashes)
+            or len(self._uploads_to(image)) > 1,
+            'P10: the data of an image is never replaced',
+            (node, image),
+        )
+        self._require(
+            not image.is_always_protected
+            or not (shown['is_deleted'] or _foreign_values(shown, image)),
+            'rule 2: a thief cannot change a protected image',
+            (node, shown, image),
+        )
 
     def after_healing(self):
         """Check the outcome of a history, once all faults are repaired."""
         self._eventually(
             'P4: all sites show the same metadata', self._divergence
         )
+        self._eventually('P10: a revert undoes all changes', self._thefts)
+        self._eventually(
+            'P4: a second upload survives under another ID',
+            self._lost_second_uploads,
+        )
+        self._eventually(
+            'P4: all sites show the same metadata', self._divergence
+        )
         self._check_acknowledged_writes()
+        self._review_quarantine()
         self._restore_trash()
         self._clean_up_after_faults()
         self._eventually(
@@ -93,7 +135,7 @@ class Checks:
         if self._ledger.ignores(rule):
             return
         clock, delay = self._cloud.environment.clock, 2
-        deadline = clock.now + _SETTLE_SECONDS
+        deadline = clock.now + SETTLE_SECONDS
         while (
             problem := next(find_problems(), None)
         ) and clock.now < deadline:
@@ -126,50 +168,113 @@ class Checks:
             if reason := node.records.replication.stale_reason:
                 yield f'{node} rejects writes: {reason}'
 
+    def _thefts(self):
+        if not self._ledger.stolen:
+            return
+        by_id = {image.id: image for image in self._ledger}
+        for id, listed in self._core.images.list().items():
+            if id not in by_id and listed.name == thief.NAME:
+                yield f'the thief has created {id}'
+        for image in self._ledger:
+            shown = shown_at(self._core, image)
+            if image.is_uncertain or image.deleted_by:
+                continue
+            if not shown or shown['is_deleted']:
+                if not image.is_destroyed:
+                    yield f'{image} is deleted'
+            elif foreign := _foreign_values(shown, image):
+                yield f'{image} has {foreign}'
+
+    def _lost_second_uploads(self):
+        listed = self._core.images.list()
+        ids = {shown.os_hash_value: id for id, shown in listed.items()}
+        first = {image.id: image for image in self._ledger}
+        for second in self._ledger.second_uploads:
+            image = first[second.id]
+            if image.is_uncertain or image.deleted_by or second.is_uncertain:
+                continue
+            if ids.get(second.hashes[-1]) in (None, image.id):
+                yield second
+
     def _check_acknowledged_writes(self):
         listed = self._core.images.list()
         for image in self._ledger:
-            if image.is_uncertain:
-                continue
             shown = listed.get(image.id)
+            if image.is_uncertain or (
+                image.is_destroyed and self._ledger.stolen and not shown
+            ):
+                continue
+            if (
+                shown
+                and image.deleted_by
+                and ('protected', True) in (image.requested)
+            ):
+                for node in image.deleted_by:
+                    self._check_conflict(node, image, 'delet')
+                image.deleted_by, image.is_in_trash = [], False
             self._require(
                 bool(shown) != bool(image.deleted_by),
                 'P4: creations and deletions take effect',
                 image,
             )
+            if not shown:
+                continue
             self._require(
-                not shown or not image.data or shown.status == 'active',
-                'P4: an upload takes effect',
+                not image.data or shown.os_hash_value in image.hashes,
+                'P4: the first upload takes effect',
                 image,
             )
-            self._require(
-                not shown or image.names <= names_at(self._core, image),
-                'P4: a change takes effect or shows as a conflict',
-                image,
+            for attribute, value, node in image.writes:
+                if value not in values_at(self._core, image, attribute):
+                    self._check_conflict(node, image, attribute)
+
+    def _check_conflict(self, node, image, field):
+        """Check a write that has no effect, which only an edge site's may."""
+        if self._ledger.stolen and node.role is Role.EDGE:
+            return  # It can have built on a change by the thief.
+        if node not in self._cloud or node in self._ledger.restored:
+            # The site that made the write is the one that shows the conflict.
+            is_shown = True
+        else:
+            is_shown = any(
+                row['id'] == image.id and field in row['field']
+                for row in node.run('conflicts', 'list')
             )
+        self._require(
+            is_shown and not image.has_owner_rights(node),
+            'P4: a change takes effect or shows as a conflict',
+            (node, field, image),
+        )
+
+    def _review_quarantine(self):
+        """Discard the entries that a thief or a conflict explains."""
+        for node in {node.site: node for node in self._cloud}.values():
+            for row in node.run('quarantine', 'list'):
+                is_theft = row['peer'] in self._ledger.stolen
+                self._require(
+                    is_theft or row['kind'] != 'unauthorized',
+                    'no honest site is reported as compromised',
+                    (node, row),
+                )
+                if is_theft or row['kind'] in ('undone', 'unauthorized'):
+                    node.run('quarantine', 'discard', row['id'])
 
     # -- image data -------------------------------------------------------
     def _restore_trash(self):
         listed = {row['id'] for row in self._core.run('trash', 'list')}
         for image in self._ledger:
-            if (
-                not image.is_in_trash
-                or image.is_destroyed
-                or image.is_uncertain
-            ):
-                continue
-            if not self._require(
-                image.id in listed, 'a deleted image is in the trash', image
-            ):
+            if not (image.is_in_trash and image.is_intact):
                 continue
             result = self._core.attempt('trash', 'restore', image.id)
             if self._require(
-                not result.status,
-                'an image in the trash can be restored',
-                result.messages,
+                image.id in listed and not result.status,
+                'rule 1: a deleted image can be restored',
+                (image, result.messages),
             ):
                 self._actions.label += 1
-                self._actions.record_restore(image, result.output['id'])
+                self._actions.record_restore(
+                    self._core, image, result.output['id']
+                )
 
     def _uploads(self):
         """Yield the ID and the ledger's entry of each active image.
@@ -177,10 +282,9 @@ class Checks:
         A revert restores images under IDs that the ledger does not have.
         """
         by_hash = {
-            hashlib.new(algorithm, image.data).hexdigest(): image
-            for image in self._ledger
-            if image.data
-            for algorithm in ('sha256', 'sha512')
+            value: image
+            for image in (*self._ledger, *self._ledger.second_uploads)
+            for value in image.hashes
         }
         by_id = {image.id: image for image in self._ledger}
         for id, shown in self._core.images.list().items():
@@ -204,10 +308,13 @@ class Checks:
                 self._delete(id)
 
     def _delete(self, id):
+        if self._core.images.show(id).protected:
+            self._core.images.update(id, protected=False)
         self._core.images.delete(id)
         for image in self._ledger:
             if image.id == id:
                 image.deleted_by.append(self._core)
+                image.requested.add(('protected', False))
 
     def _missing_replicas(self):
         yield from self._core.run('image', 'list', '--missing')
@@ -237,14 +344,14 @@ class Checks:
         self._eventually(
             'P4: all sites show the same metadata', self._divergence
         )
-        for node in self._cloud:
-            if node.role is Role.CORE:
-                node.run('trash', 'purge', '--all')
+        for image in self._ledger:
+            image.is_in_trash = False
+        self._core.run('trash', 'purge', '--all')
 
     def _leftovers(self):
         for node in self._cloud:
             node.run('store', 'gc')
-            for image in self._ledger:
+            for image in (*self._ledger, *self._ledger.second_uploads):
                 if image.chunks_at([node]):
                     yield f'{node} still stores {image}'
 
@@ -275,3 +382,8 @@ class Checks:
             for node in self._cloud:
                 if unexpected := set(node.requests) - _IDLE_ROUTES:
                     yield f'{node} keeps serving {sorted(unexpected)}'
+
+
+def _foreign_values(shown, image):
+    """Return the attributes with a value that no honest user has requested."""
+    return {(name, shown[name]) for name in ATTRIBUTES} - image.requested

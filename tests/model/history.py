@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from glance_geo.core.roles import Role
 from tests.cloud.fixtures import open_cloud
-from tests.model.actions import WEIGHTS, Actions
+from tests.model.actions import FAULTS, WEIGHTS, Actions
 from tests.model.checks import Checks
 from tests.model.ledger import Ledger, Violation
 
@@ -17,6 +17,14 @@ _ZONES = {
     'brest': 'east',
     'lille': 'west',
 }
+_THEFT = {
+    'misuse_api',
+    'send_messages',
+    'report_false_replicas',
+    'forge_records',
+    'revert',
+}
+_CREATIONS = {'create', 'adopt', 'restore_from_trash', 'upload_twice'}
 _INITIAL_IMAGES = 3
 _PAUSES = (0.01, 0.1, 1, 1, 5, 30)
 _MAX_SHRINK_RUNS = 60
@@ -67,16 +75,19 @@ def generate(seed, length=40) -> History:
     # Leaving out some actions lets the others go deeper ("swarm testing",
     # Groce et al., 2012).
     weights = {a: w for a, w in WEIGHTS.items() if rng.random() < 0.7}
-    steps, images = [], [0]
+    honest = {a: w for a, w in weights.items() if a not in _THEFT}
+    steps, images, has_thief = [], [0], False
     for label in range(1, length + 1):
-        (action,) = rng.choices(list(weights), list(weights.values()))
+        choices = weights if has_thief else honest
+        (action,) = rng.choices(list(choices), list(choices.values()))
         if label <= _INITIAL_IMAGES:
             action = 'create'
+        has_thief = action == 'steal' or (has_thief and action != 'revert')
         image = rng.choice(images[1:] or images)
         steps.append(
             Step(label, action, rng.choice(nodes), image, rng.choice(_PAUSES))
         )
-        if action in ('create', 'adopt', 'restore_from_trash'):
+        if action in _CREATIONS:
             images.append(label)
     return History(seed, ' '.join(nodes), ' '.join(edge), steps)
 
@@ -89,7 +100,7 @@ def run(history: History, known_faults=()):
     """
     with open_cloud(history.seed) as cloud:
         _start(cloud, history)
-        ledger = Ledger(_ZONES, known_faults)
+        ledger = Ledger(cloud, _ZONES, known_faults)
         actions = Actions(cloud, ledger)
         checks = Checks(cloud, ledger, actions)
         for step in history.steps:
@@ -99,7 +110,7 @@ def run(history: History, known_faults=()):
                     and not node.is_suspended
                 ):
                     actions.label = step.label
-                    getattr(actions, step.action)(
+                    getattr(actions, _action_at(node, step, ledger))(
                         node,
                         ledger.images.get(step.image),
                         random.Random(f'{history.seed} {step.label}'),
@@ -109,8 +120,16 @@ def run(history: History, known_faults=()):
             checks.after_step()
         actions.label = max((step.label for step in history.steps), default=0)
         actions.heal(None, None, None)
+        actions.revert(None, None, random.Random(history.seed))
         checks.after_healing()
         return cloud.environment.clock.now, [node.requests for node in cloud]
+
+
+def _action_at(node, step, ledger):
+    """Return a step's action. A stolen site has no honest users."""
+    if node.site not in ledger.stolen or step.action in FAULTS | _THEFT:
+        return step.action
+    return 'misuse_api'
 
 
 def _start(cloud, history):

@@ -1,55 +1,80 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The rules that the product is known to break, with an example of each.
+"""Short histories: faults that the product has, and faults that it had.
 
-Random histories ignore these rules. Each example is a strict expected failure,
-so the change that fixes a fault must move its entry to ``FIXED_FAULTS``.
+Random histories ignore the rules in ``KNOWN_FAULTS``. Each example is a strict
+expected failure, so the change that fixes a fault must move its entry to
+``FIXED_FAULTS``.
 """
 
 from tests.model.history import History, Step
 
-NODES = 'rennes nantes paris/a paris/b'
+NODES = 'rennes nantes paris'
+
+# Seeds that select the image that the first step creates. With ON_DEMAND, a
+# clock jump in the third step goes 31 days ahead.
+ON_DEMAND, QUEUED, THREE_REPLICAS, EVERYWHERE, PROTECTED = 18, 5, 7, 19, 2
 
 
-def _history(seed, *steps):
+def short(seed, *steps):
     """Return a history in which only nantes is an edge site.
 
-    :param seed: selects the placement of the image that the first step creates
-    :param steps: (action, node) pairs, which all concern that image
+    :param steps: 'action node' texts, which all concern the first step's image
     """
-    numbered = enumerate(steps, 1)
-    steps = [Step(label, *step, image=1, pause=60) for label, step in numbered]
+    steps = [
+        Step(label, *step.split(), image=1, pause=15)
+        for label, step in enumerate(steps, 1)
+    ]
     return History(seed, NODES, 'nantes', steps)
 
-
-_ON_DEMAND, _QUEUED, _THREE_REPLICAS, _EVERYWHERE = 2, 5, 7, 19
 
 KNOWN_FAULTS = {
     # The traffic counters of a retired site and the pause of a deleted image
     # remain.
-    'P9: "transfer list" forgets what was removed': _history(
-        _EVERYWHERE, ('create', 'rennes'), ('lose_site', 'nantes')
+    'P9: "transfer list" forgets what was removed': short(
+        EVERYWHERE, 'create rennes', 'lose_site nantes'
     ),
     # "audit" contacts a retired site that is still in the option "peers".
-    'P9: "audit" forgets what was removed': _history(
-        _ON_DEMAND, ('retire', 'nantes')
-    ),
+    'P9: "audit" forgets what was removed': short(ON_DEMAND, 'retire nantes'),
 }
 
 FIXED_FAULTS = {
-    'a deleted image is in the trash': _history(
-        _THREE_REPLICAS, ('create', 'rennes'), ('delete', 'rennes')
+    'each replica left the trash to the others': short(
+        THREE_REPLICAS, 'create rennes', 'delete rennes'
     ),
-    'an image in the trash can be restored': _history(
-        _ON_DEMAND,
-        ('create', 'paris'),
-        ('delete', 'rennes'),
-        ('leave', 'paris'),
+    'a site left with the only replica in the trash': short(
+        ON_DEMAND, 'create paris', 'delete rennes', 'heal_and_leave paris'
     ),
-    'a restore finds the data': _history(
-        _QUEUED,
-        ('create', 'rennes'),
-        ('upload', 'nantes'),
-        ('delete', 'nantes'),
-        ('revert', 'nantes'),
+    'a revert restored an image without data': short(
+        QUEUED,
+        'create rennes',
+        'upload nantes',
+        'delete nantes',
+        'steal nantes',
+    ),
+    'an upload gave rights to an edge site': short(
+        QUEUED,
+        'create rennes',
+        'upload nantes',
+        'protect rennes',
+        'rename nantes',
+    ),
+    'a clock jump emptied the trash': short(
+        ON_DEMAND, 'create rennes', 'delete nantes', 'jump_clock rennes'
+    ),
+    'a clock jump removed a deleted image from a backup': short(
+        ON_DEMAND, 'create rennes', 'back_up_with_wrong_clock rennes'
+    ),
+    'a second upload replaced the first': short(
+        ON_DEMAND, 'upload_twice rennes'
+    ),
+    'the last writes of a lost core site were rejected': short(
+        ON_DEMAND, 'create rennes', 'lose_site_behind_edge rennes'
+    ),
+    'an edit lost against a protection without a conflict': short(
+        ON_DEMAND,
+        'create rennes',
+        'partition nantes',
+        'protect rennes',
+        'rename nantes',
     ),
 }

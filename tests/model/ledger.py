@@ -2,10 +2,20 @@
 """The expected state of each image: acknowledged writes and lost data."""
 
 import dataclasses
+import hashlib
+from typing import Any, NamedTuple
 
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.images.manifest import all_chunks
+from glance_geo.core.records import trash
+from glance_geo.core.records.image_fields import present_properties
 from glance_geo.core.records.record import includes, join
+from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.roles import Role
+
+PLACEMENT = ('geo_policy', 'geo_replicas', 'geo_sites', 'geo_zones')
+ATTRIBUTES = ('name', 'protected', 'kernel_id', *PLACEMENT)
+"""The attributes and properties that users and thieves change."""
 
 
 class Violation(AssertionError):
@@ -19,13 +29,24 @@ class Violation(AssertionError):
         self.rule = rule
 
 
+class Write(NamedTuple):
+    """An acknowledged change of one of the ``ATTRIBUTES``."""
+
+    attribute: str
+    value: Any
+    node: Any
+
+
 @dataclasses.dataclass(eq=False)
 class Image:
     """An image whose creation was acknowledged.
 
     :ivar label: the number by which steps refer to the image
+    :ivar origin: the site that created the image
+    :ivar uploader: the site that accepted the upload
     :ivar data: None while the image is queued
-    :ivar names: the acknowledged names that no later rename has replaced
+    :ivar writes: the changes that no later change can have replaced
+    :ivar requested: each (attribute, value) that an honest user has requested
     :ivar zone: the only zone that has ever been allowed to store the data
     :ivar deleted_by: the nodes that have acknowledged a deletion
     :ivar is_in_trash: the image is deleted, and must be restorable
@@ -35,12 +56,18 @@ class Image:
 
     id: str
     label: int
+    origin: str
+    uploader: str | None = None
     data: bytes | None = dataclasses.field(default=None, repr=False)
     manifest: bytes = dataclasses.field(default=b'', repr=False)
     chunks: frozenset[bytes] = dataclasses.field(
         default=frozenset(), repr=False
     )
-    names: set[str] = dataclasses.field(default_factory=set)
+    hashes: tuple[str, ...] = dataclasses.field(default=(), repr=False)
+    writes: list[Write] = dataclasses.field(default_factory=list)
+    requested: set[tuple[str, Any]] = dataclasses.field(
+        default_factory=set, repr=False
+    )
     zone: str | None = None
     deleted_by: list = dataclasses.field(default_factory=list)
     is_in_trash: bool = False
@@ -52,10 +79,24 @@ class Image:
         self.data_id = self.id
 
     @property
+    def is_intact(self):
+        """Whether no fault has affected the image."""
+        return not (self.is_destroyed or self.is_uncertain)
+
+    @property
     def must_be_stored(self):
-        return bool(self.data) and not (
-            self.deleted_by or self.is_destroyed or self.is_uncertain
+        return (
+            bool(self.data)
+            and self.is_intact
+            and (self.is_in_trash or not self.deleted_by)
         )
+
+    @property
+    def is_always_protected(self):
+        return ('protected', False) not in self.requested
+
+    def has_owner_rights(self, node):
+        return node.role is Role.CORE or node.site == self.origin
 
     def record_upload(self, node, data):
         (self.manifest,) = read_image_info(
@@ -63,7 +104,11 @@ class Image:
         ).manifests
         tables = self._view(node).walk(all_chunks)
         self.chunks = frozenset(name for names, _ in tables for name in names)
-        self.data = data
+        self.data, self.uploader = data, node.site
+        self.hashes = tuple(
+            hashlib.new(algorithm, data).hexdigest()
+            for algorithm in ('sha256', 'sha512')
+        )
 
     def _view(self, node):
         return node.store.view([self.data_id], self.manifest)
@@ -90,17 +135,33 @@ class Ledger:
 
     :param known_faults: the rules whose violations are ignored
     :ivar zones: the zone of each site
+    :ivar second_uploads: uploads to images that had data at another site,
+        which must reappear under new IDs
     :ivar removed: the names of the sites and nodes that were removed
+    :ivar restored: the nodes that have lost their metadata disk
+    :ivar stolen: the names of the sites that were ever stolen
     """
 
-    def __init__(self, zones, known_faults):
+    def __init__(self, cloud, zones, known_faults):
         self.zones = zones
         self.images: dict[int, Image] = {}
+        self.second_uploads: list[Image] = []
         self.removed: set[str] = set()
-        self._known_faults = known_faults
+        self.restored = set()
+        self.stolen: set[str] = set()
+        self._cloud, self._known_faults = cloud, known_faults
 
     def __iter__(self):
         return iter(list(self.images.values()))
+
+    @property
+    def honest(self):
+        """The nodes that are not in the hands of a thief."""
+        return [node for node in self._cloud if node.site not in self.stolen]
+
+    @property
+    def has_thief(self):
+        return bool(self.stolen - self.removed)
 
     def ignores(self, rule):
         return rule in self._known_faults
@@ -111,20 +172,73 @@ class Ledger:
             raise Violation(rule, details)
         return condition
 
+    def add(self, node, image):
+        """Add an image that a node has just created, and return it."""
+        shown = shown_at(node, image)
+        image.requested = {(name, shown[name]) for name in ATTRIBUTES}
+        self.images[image.label] = image
+        return image
+
     def record_lost_metadata(self, victim, survivors):
         """Note the writes that only a node has, before it loses them."""
-        for image in self:
+        for image in (*self, *self.second_uploads):
             seen = {}
             for node in survivors:
-                seen = join(seen, _writes(node, image))
-            image.is_uncertain |= not includes(seen, _writes(victim, image))
+                seen = join(seen, writes_at(node, image))
+            image.is_uncertain |= not includes(seen, writes_at(victim, image))
 
     def record_lost_data(self, survivors):
         """Note the images that a fault has destroyed."""
-        for image in self:
+        for image in (*self, *self.second_uploads):
             image.is_destroyed |= not image.is_stored_at(survivors)
 
+    def record_theft(self, site):
+        """Give up a site's disks, and all that a revert will undo."""
+        nodes = [node for node in self._cloud if node.site == site]
+        self.stolen.add(site)
+        self.record_lost_metadata(nodes[0], self.honest)
+        for image in (*self, *self.second_uploads):
+            if site in (image.origin, image.uploader):
+                image.is_uncertain = True
+            if image.origin == site:
+                image.zone = None
+            if any(node.site == site for node in image.deleted_by):
+                image.is_uncertain |= not image.is_in_trash
+                image.deleted_by = [
+                    node for node in image.deleted_by if node.site != site
+                ]
+                image.is_in_trash &= bool(image.deleted_by)
+            image.writes = [w for w in image.writes if w.node.site != site]
 
-def _writes(node, image):
+
+def writes_at(node, image):
+    """Return the version vector of an image's record at a node."""
     record = node.records.get('image', image.id)
     return record.seen if record else {}
+
+
+def shown_at(node, image):
+    """Return what a node shows of an image, or {} if it has no record.
+
+    :returns: the ``ATTRIBUTES``, ``hash`` and ``is_deleted``
+    """
+    record = node.records.get('image', image.id)
+    if record is None or record.is_marker:
+        return {}
+    values = resolved_values(record)
+    values |= present_properties(values)
+    return {name: values.get(name) for name in ATTRIBUTES} | {
+        'protected': bool(values.get('protected')),
+        'hash': (values.get('data') or {}).get('os_hash_value'),
+        'is_deleted': trash.is_deleted(record),
+    }
+
+
+def values_at(node, image, attribute):
+    """Return an attribute's value at a node, and the values in conflict."""
+    record = node.records.get('image', image.id)
+    fields = record.fields if record else {}
+    return {value.data for value in fields.get(attribute, {}).values()} | {
+        None if value.data['removed'] else value.data['value']
+        for value in fields.get(f'prop:{attribute}', {}).values()
+    }

@@ -1,16 +1,45 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Random histories, the known faults, and bugs that the model must detect."""
+"""Random histories, short histories, and bugs that the model must detect."""
+
+import time
 
 import pytest
 
+from glance_geo.core.records import authority, trash, uploads, versions
+from glance_geo.core.records.observed_time import START_US, ObservedTime
+from glance_geo.core.records.resolution import resolved_values
+from glance_geo.db.records import observed_clock
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.placement.drain import DrainController
-from tests.model import history
+from tests.model import checks, history
 from tests.model.history import History, Step
-from tests.model.known_faults import FIXED_FAULTS, KNOWN_FAULTS, NODES
+from tests.model.known_faults import (
+    FIXED_FAULTS,
+    KNOWN_FAULTS,
+    NODES,
+    ON_DEMAND,
+    PROTECTED,
+    short,
+)
 from tests.model.ledger import Violation
 from tests.support.tiers import variants
+
+_THEFT = short(
+    PROTECTED,
+    'create rennes',
+    'steal nantes',
+    'misuse_api nantes',
+    'send_messages nantes',
+    'report_false_replicas nantes',
+    'forge_records nantes',
+)
+
+
+@pytest.fixture
+def impatient(monkeypatch):
+    """Do not wait long for a state that a bug makes impossible."""
+    monkeypatch.setattr(checks, 'SETTLE_SECONDS', 60)
 
 
 @pytest.mark.parametrize('run', variants(range(200), each_time=range(6)))
@@ -27,7 +56,7 @@ def test_the_guarantees_hold_in_a_random_history(rng, run):
 
 @pytest.mark.xfail(strict=True, raises=Violation, reason='a known fault')
 @pytest.mark.parametrize('rule', KNOWN_FAULTS)
-def test_a_known_fault_is_fixed(rule):
+def test_a_known_fault_is_fixed(impatient, rule):
     failure = history.failure_of(
         KNOWN_FAULTS[rule], KNOWN_FAULTS.keys() - {rule}
     )
@@ -36,9 +65,95 @@ def test_a_known_fault_is_fixed(rule):
     assert failure is None
 
 
-@pytest.mark.parametrize('rule', FIXED_FAULTS)
-def test_a_fixed_fault_stays_fixed(rule):
-    history.run(FIXED_FAULTS[rule], KNOWN_FAULTS)
+@pytest.mark.parametrize('fault', FIXED_FAULTS)
+def test_a_fixed_fault_stays_fixed(fault):
+    history.run(FIXED_FAULTS[fault], KNOWN_FAULTS)
+
+
+def test_a_thief_is_contained():
+    history.run(_THEFT, KNOWN_FAULTS)
+
+
+def _home_of(record):
+    home = resolved_values(record).get('home')
+    return home or (record.creation and record.creation.site)
+
+
+def _is_not_older(first, second):
+    return not versions._is_later(second, first)
+
+
+def _wall_time(*_):
+    return ObservedTime(START_US + time.time_ns() // 1000)
+
+
+_NO_TRASH = trash, 'is_kept', lambda *_: False
+_RIGHTS_OF_THE_HOME = authority, 'origin_of', _home_of
+_ALL_RIGHTS = authority, 'denials', lambda *_: {}
+_WALL_CLOCK = observed_clock, '_parse', _wall_time
+_FIRST_ARRIVAL_WINS = versions, '_supersedes', _is_not_older
+_ANY_UPLOAD_WINS = uploads, 'keep_first', lambda merged, _: merged
+
+
+@pytest.mark.parametrize(
+    'bug, steps, violation',
+    [
+        pytest.param(
+            _NO_TRASH,
+            FIXED_FAULTS['each replica left the trash to the others'],
+            'rule 1',
+            id='a deleted image is an ordinary image',
+        ),
+        pytest.param(
+            _RIGHTS_OF_THE_HOME,
+            FIXED_FAULTS['an upload gave rights to an edge site'],
+            'rule 2',
+            id='rights never move to an edge site',
+        ),
+        pytest.param(
+            _ALL_RIGHTS,
+            _THEFT,
+            'rule 2: a thief',
+            id='receivers judge the changes of an edge site',
+        ),
+        pytest.param(
+            _WALL_CLOCK,
+            FIXED_FAULTS['a clock jump emptied the trash'],
+            'rule 1',
+            id='a clock alone does not empty the trash',
+        ),
+        pytest.param(
+            _WALL_CLOCK,
+            FIXED_FAULTS['a clock jump removed a deleted image from a backup'],
+            'rule 3',
+            id='a clock alone does not prune a backup',
+        ),
+        pytest.param(
+            _ANY_UPLOAD_WINS,
+            FIXED_FAULTS['a second upload replaced the first'],
+            'P4',
+            id='the first upload stays',
+        ),
+        pytest.param(
+            _FIRST_ARRIVAL_WINS,
+            short(
+                ON_DEMAND,
+                'create rennes',
+                'partition nantes',
+                'rename rennes',
+                'rename nantes',
+            ),
+            'P4',
+            id='acceptance does not depend on the arrival order',
+        ),
+    ],
+)
+def test_the_removal_of_a_rule_is_detected(
+    monkeypatch, impatient, bug, steps, violation
+):
+    monkeypatch.setattr(*bug)
+    with pytest.raises(Violation, match=f'^{violation}'):
+        history.run(steps, KNOWN_FAULTS)
 
 
 def test_a_seed_determines_the_run():
@@ -46,7 +161,9 @@ def test_a_seed_determines_the_run():
     assert history.run(steps, KNOWN_FAULTS) == history.run(steps, KNOWN_FAULTS)
 
 
-def test_a_site_that_drops_replicated_images_is_detected(monkeypatch):
+def test_a_site_that_drops_replicated_images_is_detected(
+    monkeypatch, impatient
+):
     merge = RecordStore._merge
     monkeypatch.setattr(
         RecordStore,
@@ -56,7 +173,7 @@ def test_a_site_that_drops_replicated_images_is_detected(monkeypatch):
             or merge(self, record, *rest)
         ),
     )
-    steps = History(2, NODES, 'nantes', [Step(1, 'create', 'rennes')])
+    steps = short(ON_DEMAND, 'create rennes')
     with pytest.raises(Violation, match=r'^P4: '):
         history.run(steps, KNOWN_FAULTS)
 
@@ -71,7 +188,10 @@ def test_a_lossy_drain_is_detected_and_its_history_is_shortened(monkeypatch):
     )
     create, leave = Step(1, 'create', 'rennes'), Step(3, 'leave', 'rennes')
     steps = History(
-        2, NODES, 'nantes', [create, Step(2, 'restart', 'paris'), leave]
+        ON_DEMAND,
+        NODES,
+        'nantes',
+        [create, Step(2, 'restart', 'paris'), leave],
     )
     failure = history.failure_of(steps, KNOWN_FAULTS)
     assert failure.rule == 'P8: the last replica stays'
