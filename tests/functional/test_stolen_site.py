@@ -61,7 +61,7 @@ def test_p10_an_edge_forwards_widening_to_the_home(lab):
     finally:
         lab.start(CORE, 'agent')
     assert refused.status_code == 409
-    assert 'home site is unreachable' in refused.text
+    assert 'manages the image is unreachable' in refused.text
     edge.set(image, geo_policy='on-demand', purpose='test')
     assert home.show(image)['geo_policy'] == 'on-demand'
     wait(lambda: home.show(image).get('purpose') == 'test')

@@ -103,7 +103,7 @@ def test_p9_a_damage_alert_ends_with_its_cause(cloud, end):
     cloud.wait_for(lambda: 'damaged' not in health(paris), 30)
 
 
-def test_p9_a_replica_that_a_new_home_site_downloaded_can_be_damaged(cloud):
+def test_p9_a_replica_that_a_drain_handed_over_can_be_damaged(cloud):
     paris, *others = cloud
     image = paris.images.create(DATA)
     paris.run('site', 'leave')

@@ -138,8 +138,7 @@ class SignedVersion:
 
     Versions compare by identity. See ``core.records.versions``.
 
-    :ivar for_home, endorsed: without meaning, but part of the text that
-        release 0.9.0 signed
+    :ivar for_home, endorsed: set only by release 0.9.0, which signed them
     """
 
     state: Record

@@ -92,14 +92,18 @@ class RecordSignatures:
             return record
         if self.role is Role.CORE:
             return self.countersign(record)
-        if record.is_marker or not (
+        if not record.is_marker and (
             authority.origin_of(record) == self._site
             or versions.writes_of(record.context, self._site)
         ):
-            return record
-        # Send only what the versions prove. Release 0.9.0 had other rules.
-        signed = self.countersign(record)
-        return versions.derive(record, signed.versions).record
+            signed = self.countersign(record)
+        else:
+            signed = record
+        if any(v.for_home and not v.is_core for v in record.versions):
+            # Release 0.9.0 gave an edge home more rights. Its changes return
+            # when a core site signs the record.
+            return versions.derive(record, signed.versions).record
+        return signed
 
     def countersign(self, record: Record) -> Record:
         """Return a record with this site's signature of its whole state."""

@@ -575,8 +575,8 @@ class ReplicaInventory:
                 image_info, manifest
             )
         if (
-            image_info.home == self._site
-            and image_info.ready
+            image_info.ready
+            and self._is_responsible(image_info)
             and self._counts.has_lost_chunks(image_info.names, manifest)
         ):
             self.mark_damaged(
@@ -587,6 +587,16 @@ class ReplicaInventory:
                 else 'its manifest is incomplete',
             )
         return False
+
+    def _is_responsible(self, image_info: ImageInfo) -> bool:
+        """Return True if this site is the home, or took over from a drain."""
+        if image_info.home == self._site:
+            return True
+        placement = decisions.Placement(
+            self._records, image_info, is_advisory=True
+        )
+        request = placement.requests.get(self._site)
+        return bool(request and request.drained)
 
     def report_touched(self) -> None:
         """Tell other sites about local replicas that have changed.
