@@ -470,6 +470,8 @@ class Actions:
         if not self._may_go(node):
             return
         self.heal(node, None, rng)
+        for each in self._cloud:
+            each.run('transfer', 'resume')  # Deleted images must move too.
         self._cloud.sleep(10)
         if not all(self._may_move(node, image) for image in self._ledger):
             return
@@ -477,7 +479,7 @@ class Actions:
         if self._require(
             not result.status,
             'rule 2: a site can leave a healthy cloud',
-            (node, result.messages),
+            result.status and (node, result.messages, node.status().drain),
         ):
             self._remove_site(node)
         else:
