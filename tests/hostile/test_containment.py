@@ -352,6 +352,20 @@ def test_p10_a_site_cannot_make_its_retirement_too_large(cloud):
 
 
 # -- honest sites -------------------------------------------------------------
+@pytest.mark.parametrize('site', ['paris', 'rennes'])
+def test_p4_renumbered_writes_that_a_peer_has_signed_are_accepted(cloud, site):
+    image, records = cloud.create('lille'), cloud[site]
+    cloud.sync()
+    cloud.write(site, image, {'name': 'renamed'})
+    cloud.sync()
+    cloud.write('lille', image, {'min_ram': 1})
+    cloud.sync()
+    claim = {records.replication.incarnation: 1000}
+    assert records.rollbacks.detect_rollback(claim, STOLEN)
+    cloud['nantes'].receive(cloud.signed(site, image), site)
+    assert cloud.values('nantes', image)['name'] == 'renamed'
+
+
 def test_p3_edge_sites_relay_writes_without_a_core_site(cloud):
     images = cloud.create('paris'), cloud.create('nantes')
     cloud.sync()

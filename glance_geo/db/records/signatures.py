@@ -31,6 +31,7 @@ from glance_geo.core.records.record import (
     Sibling,
     SignedVersion,
     covers,
+    includes,
 )
 from glance_geo.core.roles import Role
 from glance_geo.core.site_info import SiteInfo
@@ -90,18 +91,24 @@ class RecordSignatures:
         proven = versions.derive(record, record.versions).record
         if record.versions and proven == record:
             return record
-        if self.role is Role.CORE:
-            return self.countersign(record)
-        if not record.is_marker and (
-            authority.origin_of(record) == self._site
-            or versions.writes_of(record.context, self._site)
-        ):
-            signed = self.countersign(record)
-        else:
-            signed = record
-        if any(v.for_home and not v.is_core for v in record.versions):
-            # Release 0.9.0 gave an edge home more rights. Its changes return
-            # when a core site signs the record.
+        is_core = self.role is Role.CORE
+        may_sign = is_core or (
+            not record.is_marker
+            and (
+                authority.origin_of(record) == self._site
+                or versions.writes_of(record.context, self._site)
+            )
+        )
+        signed = self.countersign(record) if may_sign else record
+        # After a rollback, the version of another site can still have the old
+        # numbers of this site's writes.
+        is_renumbered = not includes(record.context, proven.context)
+        # Release 0.9.0 gave an edge home more rights. Its changes return when
+        # a core site signs the record.
+        has_old_rights = not is_core and any(
+            v.for_home and not v.is_core for v in record.versions
+        )
+        if is_renumbered or has_old_rights:
             return versions.derive(record, signed.versions).record
         return signed
 
