@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """P9, P8: progress and capacity checks for IPFS files pinned at a site."""
 
+import dataclasses
+
 import pytest
 from geolab.uploads import KEY
 
@@ -9,6 +11,7 @@ from glance_geo.core.images import location
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.interfaces.pins import PinReference
 from glance_geo.core.ipfs import cids
+from glance_geo.core.records.replica_index import IPFS_SUFFIX
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas.model import Replica, ReplicaState
 from glance_geo.db.backends.memory import MemoryBackend
@@ -154,6 +157,26 @@ def test_p10_an_alias_does_not_unpin_a_required_file(site, simulation):
     backend._pins._is_complete_at_home = lambda *_: True  # a false report
     backend._pins.release(read_image_info(alias))
     assert node.kept
+
+
+@pytest.mark.parametrize('is_drained', [False, True])
+def test_p8_a_pin_is_not_left_to_a_drained_home(site, simulation, is_drained):
+    records, node, backend = site
+    node.gives = SIZE
+    simulation.run(3)
+    home = {'site': {'role': 'core'}, 'leaving': is_drained}
+    records.update('site', 'paris', lambda _: home)
+    (own,) = map(Replica.from_record, records.list('holding'))
+    report = dataclasses.replace(own, site='paris', node='paris/paris')
+    records.update(
+        'holding',
+        f'{IMAGE}.paris/paris{IPFS_SUFFIX}',
+        lambda _: {'holding': report.to_document()},
+    )
+    policy = {'prop:geo_policy': {'value': 'on-demand', 'removed': False}}
+    records.update('image', IMAGE, lambda _: policy)
+    simulation.run(3)
+    assert bool(node.kept) == is_drained
 
 
 def test_p9_a_lost_file_is_reported_until_it_is_found(site, simulation):

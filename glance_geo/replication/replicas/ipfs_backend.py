@@ -305,6 +305,7 @@ class PinBackend(ReplicaBackend):
         """Return True if the home site, which never evicts, has a file.
 
         The report of an edge home counts only for the images that it created.
+        A drained home may have been switched off since its report.
         """
         if not image_info.home or image_info.home == self._site:
             return False
@@ -312,10 +313,9 @@ class PinBackend(ReplicaBackend):
             self._records, image_info.home
         ):
             return False
-        nodes = membership.nodes_of(
-            self._records.get('site', image_info.home), image_info.home
-        )
-        return any(
+        home = self._records.get('site', image_info.home)
+        nodes = membership.nodes_of(home, image_info.home)
+        return not membership.leaving(home) and any(
             timed.report.cid == cid and timed.report.is_complete
             for timed in read_reports(self._records, image_info, nodes)
         )
