@@ -82,19 +82,17 @@ def member_zones(site_records: Iterable[Record]) -> dict[str, str]:
 
 def successor_of(site_records: Iterable[Record]) -> str | None:
     """Return the core site that inherits the images of retired sites."""
-    return min(_members(site_records, Role.EDGE), default=None)
+    return min(_members(site_records, Role.CORE), default=None)
 
 
 def _members(
-    site_records: Iterable[Record], except_role: Role | None = None
+    site_records: Iterable[Record], role: Role | None = None
 ) -> set[str]:
     return {
         record.id
         for record in site_records
         if not resolved_values(record).get('retired')
-        and (
-            not except_role or SiteInfo.from_record(record).role != except_role
-        )
+        and role in (None, SiteInfo.from_record(record).role)
     }
 
 
@@ -118,8 +116,7 @@ def managing_site(
     did not create the image. A core site then takes its place.
     """
     home = current_home(resolved_values(image).get('home'), site_records)
-    edges = _members(site_records) - _members(site_records, Role.EDGE)
-    if home in edges and home != origin_of(image):
+    if home in _members(site_records, Role.EDGE) and home != origin_of(image):
         return successor_of(site_records) or origin_of(image)
     return home
 

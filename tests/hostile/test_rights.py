@@ -155,3 +155,16 @@ def test_p4_a_restored_site_does_not_replace_an_upload(sites):
         assert node.images.download(image) == DATA
         assert node.images.download(conflict['id']) == DATA[::-1]
         assert not node.run('quarantine', 'list')
+
+
+def test_p10_only_a_core_site_is_a_successor(sites):
+    cloud, paris, rennes, nantes, brest = sites
+    image = rennes.images.create()
+    cloud.sync()
+    cloud.remove(rennes)
+    paris.run('site', 'retire', 'rennes', '--force')
+    cloud.remove(brest)
+    # A site that has not joined yet, or hides its role, has none.
+    paris.records.update('site', 'brest', lambda present: {'site': None})
+    cloud.sync()
+    nantes.images.upload(image, DATA)

@@ -168,7 +168,7 @@ def test_another_site_decides_once_the_home_is_retired(sites):
         'site', 'paris', lambda present: {'retired': {'by': 'rennes', 'at': 1}}
     )
     rennes.records.update(
-        'site', 'nantes', lambda present: {'site': {'name': 'nantes'}}
+        'site', 'nantes', lambda present: {'site': {'role': 'core'}}
     )
     with pytest.raises(webob.exc.HTTPConflict, match='nantes'):
         remove(rennes, SWARM)
