@@ -157,6 +157,32 @@ def test_p4_a_restored_site_does_not_replace_an_upload(sites):
         assert not node.run('quarantine', 'list')
 
 
+@pytest.mark.parametrize('origin', [0, 1])
+def test_p7_a_former_home_does_not_take_back_an_upload(make_cloud, origin):
+    """It signs its handover for one site, and the reversal for another."""
+    names = 'lille', 'rennes', 'paris', 'lyon'
+    cloud = make_cloud(*names, edge=['rennes', 'lyon'])
+    *_, paris, lyon = nodes = list(cloud)
+    uploader = nodes[origin]
+    image = uploader.images.create(geo_policy='local')
+    cloud.sync()
+    lyon.client(uploader).claim_home(image)
+    cloud.sync()
+    cloud.isolate(uploader, lyon)
+    cloud.cut(lyon, uploader, both_ways=False)
+    uploader.images.upload(image, DATA)
+    cloud.heal()
+    cloud.isolate(uploader)
+    cloud.sleep(1)
+    lyon.records.update('image', image, lambda present: {'home': 'lyon'})
+    cloud.sync(lyon, paris)
+    cloud.heal()
+    cloud.sync()
+    with pytest.raises(RequestFailed, match='403'):
+        lyon.images.download(image)
+    assert uploader.images.download(image) == DATA
+
+
 def test_p10_only_a_core_site_is_a_successor(sites):
     cloud, paris, rennes, nantes, brest = sites
     image = rennes.images.create()

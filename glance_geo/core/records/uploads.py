@@ -46,7 +46,9 @@ def is_complete(record: Record) -> bool:
 def is_uploader(record: Record, site: str) -> bool:
     """Return True if a site made the last write to an active image's data."""
     return is_complete(record) and any(
-        fields.is_written_by(dot, site) for dot in record.fields['data']
+        fields.is_written_by(dot, site)
+        for dot, value in record.fields['data'].items()
+        if value.data.get('status') == 'active'
     )
 
 
@@ -128,8 +130,7 @@ def keep_first(merged: Record, states: Sequence[Record]) -> Record:
     agreeing = [
         state
         for state in states
-        if not (is_complete(state) and _locations(state))
-        or _shares_upload(state, first)
+        if not is_complete(state) or _shares_upload(state, first)
     ]
     if len(agreeing) == len(states):
         return merged
@@ -141,6 +142,17 @@ def keep_first(merged: Record, states: Sequence[Record]) -> Record:
             if is_upload_field(name)
         }
     )
+
+
+def keep_home(merged: Record) -> Record:
+    """Of several concurrent homes, keep the site that made the upload.
+
+    The home may always store a ``local`` image. A former home could otherwise
+    name itself again at a site that has not seen its handover yet.
+    """
+    homes = merged.fields.get('home', {})
+    kept = {dot: v for dot, v in homes.items() if is_uploader(merged, v.data)}
+    return merged.with_fields({'home': kept}) if kept else merged
 
 
 def displace_lost(before: Record, after: Record, site: str) -> list[Record]:

@@ -183,7 +183,7 @@ def core_state(record: Record, versions: Versions) -> Record:
     merged = merge_all(states)
     lost = set.intersection(*({*s.fields} for s in states)) - {*merged.fields}
     merged = merged.with_fields({n: states[0].fields[n] for n in lost})
-    return uploads.keep_first(merged, states)
+    return uploads.keep_home(uploads.keep_first(merged, states))
 
 
 def owners_state(record: Record, versions: Versions) -> Record:
@@ -216,7 +216,7 @@ def _apply_origin(
         if not any(other.is_core for other in versions):
             entries = authority.initial_entries(version.state)
             result.extra = join_extra(result.extra, entries)
-    return Derivation(result, denials)
+    return Derivation(uploads.keep_home(result), denials)
 
 
 def _apply(

@@ -21,7 +21,11 @@ from glance_geo.core.records.families import (
     SITE_PROPERTIES,
 )
 from glance_geo.core.records.record import REMOVED, Record
-from glance_geo.core.records.resolution import conflicts, resolved_values
+from glance_geo.core.records.resolution import (
+    UPLOADING_STATUSES,
+    conflicts,
+    resolved_values,
+)
 from glance_geo.core.records.site_properties import property_fields
 from glance_geo.core.replicas import lookup
 from glance_geo.db.calls import baselines, rows
@@ -193,6 +197,10 @@ class ImageCalls(DataAPICalls):
             changes = image_fields.image_changes(
                 current, baseline.changed_columns(new_columns)
             )
+            if new_columns.get('status') == 'active' and (
+                columns['status'] in ('queued', *UPLOADING_STATUSES)
+            ):
+                changes['home'] = site  # See ``uploads.keep_home``.
             names = (name for _, name, _ in property_fields(current, site))
             preserved = {
                 *(atomic_props or ()),

@@ -514,7 +514,7 @@ def _undone_fields(local: Record, merged: Record, site: str) -> list[str]:
             state.fields.get(name, {}).keys() for state in (local, merged)
         )
         if (
-            name != 'updated_at'
+            name not in ('updated_at', 'home')
             and not uploads.is_upload_field(name)
             and all(covers(local.context, dot) for dot in new)
             and (new - old or versions.writes_of(dict(old - new), site))
