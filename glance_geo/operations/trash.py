@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
 from glance_geo.core import errors
+from glance_geo.core.images import aliases
 from glance_geo.core.images.image_info import ImageInfo, read_stored_image
 from glance_geo.core.placement import defaults, policy
 from glance_geo.core.records import authority, clock, image_fields, trash
@@ -105,7 +106,7 @@ def list_images(records: RecordStore) -> Iterator[TrashedImage]:
                 authority.origin_of(record),
                 receipt.site,
                 found.stored,
-                bool(usable.sources) and not _is_restored(records, record),
+                bool(usable.sources) and not _restored_id(records, record)[1],
             )
 
 
@@ -162,8 +163,8 @@ def restore(data_api: 'DataAPI', image: str, is_local: IsLocal) -> Record:
             f'image {image} cannot be restored: it has no data in a geo or '
             'IPFS store'
         )
-    new_id = _restored_id(record)
-    if _is_restored(records, record):
+    new_id, is_restored = _restored_id(records, record)
+    if is_restored:
         raise errors.ConfigurationInvalid(
             f'image {image} was already restored as {new_id}'
         )
@@ -234,18 +235,24 @@ def _choose_source(
     )
 
 
-def _restored_id(record: Record) -> str:
-    """Return the ID for the restored image.
+def _restored_id(records: RecordStore, record: Record) -> tuple[str, bool]:
+    """Return the ID for the restored image, and whether that image exists.
 
     The ID is derived from the deletion, so that an image is restored only
-    once.
+    once. Anybody can create an image with that ID, so the next ID is derived
+    unless the image has taken over the data.
     """
-    name = f'{record.id} {trash.claimed_time(record)}'
-    return str(uuid.uuid5(uuid.NAMESPACE_OID, name))
-
-
-def _is_restored(records: RecordStore, record: Record) -> bool:
-    return any(records.states([f'image/{_restored_id(record)}']))
+    names = read_stored_image(records, record).names
+    id = f'{record.id} {trash.claimed_time(record)}'
+    while True:
+        id = str(uuid.uuid5(uuid.NAMESPACE_OID, id))
+        other = next(records.states([f'image/{id}']), None)
+        if not isinstance(other, Record) or other.is_marker:
+            return id, other is not None
+        if other.extra.get(MOVED_FROM) in names and (
+            aliases.contents(other) & aliases.contents(record)
+        ):
+            return id, True
 
 
 def _restored_fields(

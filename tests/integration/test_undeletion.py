@@ -3,15 +3,18 @@
 
 import random
 import time
+import uuid
 from datetime import UTC, datetime
 
 import pytest
 from glance.common import exception
 from glance.context import get_admin_context
 
+from glance_geo.core.records import trash
 from glance_geo.replication.cluster.recovery import Recovery
 from tests.cloud.images import PROJECT, RequestFailed
 from tests.cloud.replicas import MB, create_and_read, holders
+from tests.support.signed_sites import DELETION
 
 DATA = random.Random(3).randbytes(1_000_000)
 SITES = ('paris', 'rennes', 'lyon')
@@ -224,6 +227,35 @@ def test_p10_a_deletion_concurrent_with_protection_is_undone(cloud):
     paris.images.update(image, protected=True)
     cloud.heal()
     cloud.wait_for(lambda: image in lyon.images.list() and lyon.has(image))
+
+
+def test_p10_another_image_does_not_block_a_restore(cloud):
+    paris, _, lyon = cloud
+    image = paris.images.create(DATA)
+    paris.images.delete(image)
+    settle(cloud)
+    deleted_at = trash.claimed_time(lyon.records.get('image', image))
+    taken = str(uuid.uuid5(uuid.NAMESPACE_OID, f'{image} {deleted_at}'))
+    lyon.images.create(DATA, id=taken)
+    settle(cloud)
+    restored = restore(cloud, paris, image)
+    assert paris.images.download(restored) == DATA
+    paris.images.delete(restored)
+    assert restored in paris.attempt('trash', 'restore', image).messages
+
+
+def test_an_image_is_restored_again_after_each_deletion(cloud):
+    paris, rennes, _ = cloud
+    image = rennes.images.create(DATA)
+    for node in cloud:
+        settle(cloud)
+        node.images.delete(image)
+        settle(cloud)
+        assert restorable(paris) == {image}
+        image = restore(cloud, paris, image)
+    cloud.skip(40 * 86400)
+    squeeze(cloud, rennes)
+    assert paris.images.download(image) == DATA
 
 
 # -- space --------------------------------------------------------------------
