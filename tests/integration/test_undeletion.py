@@ -258,6 +258,23 @@ def test_an_image_is_restored_again_after_each_deletion(cloud):
     assert paris.images.download(image) == DATA
 
 
+def test_p10_a_deletion_in_the_name_of_a_site_is_reverted(cloud, monkeypatch):
+    """The name must not make that site's local store count as freed."""
+    paris, _, lyon = cloud
+    image = paris.images.create()
+    locations = [{'url': 'file:///a', 'metadata': {}, 'status': 'active'}]
+    values = {'status': 'active', 'size': 1, 'locations': locations}
+    paris.api.db.image_update(paris.images.context, image, values)
+    settle(cloud)
+    since = now()
+    monkeypatch.setattr(trash, 'attribute_deletion', lambda _, new, __: new)
+    deletion = {**DELETION, 'by': 'paris'}
+    lyon.records.update('image', image, lambda _: {'deletion': deletion})
+    settle(cloud)
+    (row,) = revert(paris, since).output
+    assert row['outcome'] == 'restored'
+
+
 # -- space --------------------------------------------------------------------
 def test_p8_leases_protect_the_last_replica_in_the_trash(make_cloud):
     cloud = make_cloud(*SITES, edge=['lyon'])

@@ -177,6 +177,7 @@ def read_image_info(
     delayed = is_pending and not trash.is_purged(record)
     in_trash = trash_since is not None and trash.is_kept(record, trash_since)
     deleted = bool(deletion.get('deleted')) and not delayed and not in_trash
+    receipt = trash.receipt_of(record) if in_trash else None
     current: set[location.Location] = set()
     removed: set[location.Location] = set()
     for _, data in LOCATIONS.of(values):
@@ -212,7 +213,12 @@ def read_image_info(
         defaults.apply_default(default, properties),
         _files(current),
         _files(removed),
-        () if deleted else tuple(site_local_locations(values)),
+        tuple(
+            own
+            for own in (() if deleted else site_local_locations(values))
+            # Glance frees the site-local stores of the deleting site at once.
+            if not (receipt and own.site == receipt.site)
+        ),
         any(
             not data['removed']
             and data['url'].startswith(('http://', 'https://'))

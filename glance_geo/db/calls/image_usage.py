@@ -67,10 +67,7 @@ class UsageCalls(DataAPICalls):
         if has_active_user(records, image_info):
             return False
         # Only the chunk store purges early.
-        if image_info.files or any(
-            location.site not in image_info.deleters
-            for location in image_info.site_local
-        ):
+        if image_info.files or image_info.site_local:
             return True
         edge_sites = decisions.deleting_edge_sites(records, image_info)
         if not image_info.manifests or not edge_sites:

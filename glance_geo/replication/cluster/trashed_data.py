@@ -72,9 +72,8 @@ def find_data(
 def _site_local_sites(
     image_info: ImageInfo, sites: Iterable[Record]
 ) -> set[str]:
-    # Glance frees the site-local stores of the deleting site at once.
     listed = {location.site for location in image_info.site_local}
-    return listed & {site.id for site in sites} - image_info.deleters
+    return listed & {site.id for site in sites}
 
 
 def has_other_source(image_info: ImageInfo, sites: Iterable[Record]) -> bool:

@@ -408,9 +408,7 @@ class ImageHandoff:
         deleters = decisions.deleting_edge_sites(self._records, image_info)
         members = {s for s in members - deleters if not placement.denial(s)}
         others = [report for report in reports if report.site in members]
-        stores = {
-            own.site for own in image_info.site_local
-        } - image_info.deleters
+        stores = {own.site for own in image_info.site_local}
         if stores == {self._site} and not (
             image_info.locations or image_info.files
         ):
