@@ -439,6 +439,11 @@ def _may_store(records: RecordReader, image: Record, site: str) -> bool:
     return site == origin_of(image) or not denial(records, image_info, site)
 
 
+def may_read(records: RecordReader, image: Record, site: str) -> bool:
+    """Return True if an image is active, and a site may store its data."""
+    return read_image_info(image).ready and _may_store(records, image, site)
+
+
 def alias_denial(
     records: RecordReader, alias: Record, site: str, known: Collection[Record]
 ) -> str | None:
@@ -466,11 +471,8 @@ def alias_denial(
     added = aliases.contents(alias).difference(*map(aliases.contents, known))
     used: set[bytes | str] = set()
     for other in records.images_of(origin) if added else ():
-        image_info = read_image_info(other)
         if origin_of(other) == site or (
-            other.id == origin
-            and image_info.ready
-            and _may_store(records, other, site)
+            other.id == origin and may_read(records, other, site)
         ):
             added -= aliases.contents(other)
         used |= aliases.contents(other)

@@ -194,3 +194,32 @@ def test_p10_only_a_core_site_is_a_successor(sites):
     paris.records.update('site', 'brest', lambda present: {'site': None})
     cloud.sync()
     nantes.images.upload(image, DATA)
+
+
+@pytest.mark.parametrize('second', [DATA, DATA[::-1]], ids=['same', 'other'])
+def test_p4_a_second_upload_of_a_local_image_is_not_rejected(sites, second):
+    cloud, paris, rennes, nantes, _ = sites
+    image = paris.images.create(geo_policy='local')
+    cloud.sync()
+    backup = paris.directory / 'backup'
+    paris.run('backup', 'create', backup)
+    cloud.isolate(nantes)
+    rennes.images.upload(image, DATA)
+    cloud.sync(paris, rennes)
+    cloud.sleep(5)
+    cloud.heal()
+    cloud.isolate(paris, nantes)
+    paris.lose_disk()
+    paris.run('backup', 'restore', backup)
+    paris.start()
+    paris.attempt('site', 'resume')
+    cloud.sleep(30)
+    nantes.images.upload(image, second)
+    cloud.heal()
+    cloud.sleep(120)
+    cloud.sync()
+    assert rennes.images.download(image) == DATA
+    others = [row['id'] for row in paris.run('conflicts', 'list')]
+    kept = [nantes.images.download(other) for other in others]
+    assert kept == ([] if second == DATA else [second])
+    assert not any(node.run('quarantine', 'list') for node in cloud)

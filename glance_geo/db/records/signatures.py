@@ -12,6 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from glance_geo.core import decisions, errors
+from glance_geo.core.images import aliases
 from glance_geo.core.interfaces.keys import RecordKeys
 from glance_geo.core.records import (
     access,
@@ -300,8 +301,20 @@ class SignedMerge:
             return collisions.reconcile(local, incoming)
         merged = self._unite(local, incoming, demoted)
         self._report_undone_changes(local, merged)
+        lost = uploads.displace_lost(local, merged, self._records.site)
+        return [merged, *(one for one in lost if self._may_keep(one, merged))]
+
+    def _may_keep(self, second: Record, first: Record) -> bool:
+        """Return False for a second upload that peers would reject as an alias
+        of the first. It has the same bytes, so no data is lost without it.
+        """
         site = self._records.site
-        return [merged, *uploads.displace_lost(local, merged, site)]
+        return (
+            self._is_core
+            or site == authority.origin_of(first)
+            or aliases.contents(second).isdisjoint(aliases.contents(first))
+            or decisions.may_read(self._records, first, site)
+        )
 
     def _signed_before_demotion(
         self, local: Record, incoming: Record
