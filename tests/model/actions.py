@@ -386,6 +386,16 @@ class Actions:
         shares_metadata = _has_server(node)
         if not (shares_metadata or node in self._backups):
             self.heal(node, None, rng)
+            # A site that is catching up cannot be copied.
+            self._cloud.wait_for(
+                lambda: (
+                    not any(
+                        other.records.replication.stale_reason
+                        for other in self._others(node)
+                    )
+                ),
+                SETTLE_SECONDS,
+            )
         survivors = [other for other in self._cloud if other is not node]
         if not shares_metadata:
             self._ledger.record_lost_metadata(node, survivors)

@@ -11,7 +11,8 @@ from tests.model.history import History, Step
 NODES = 'rennes nantes paris'
 
 # Seeds that select the image that the first step creates. With ON_DEMAND, a
-# clock jump in the third step goes 31 days ahead.
+# clock jump in the third step goes 31 days ahead. With THREE_REPLICAS, a
+# partition in the second step isolates nantes.
 ON_DEMAND, QUEUED, THREE_REPLICAS, EVERYWHERE, PROTECTED = 18, 5, 7, 19, 2
 
 
@@ -71,7 +72,7 @@ FIXED_FAULTS = {
         ON_DEMAND, 'create rennes', 'lose_site_behind_edge rennes'
     ),
     'an edit lost against a protection without a conflict': short(
-        ON_DEMAND,
+        THREE_REPLICAS,
         'create rennes',
         'partition nantes',
         'protect rennes',

@@ -20,6 +20,7 @@ from tests.model.known_faults import (
     NODES,
     ON_DEMAND,
     PROTECTED,
+    THREE_REPLICAS,
     short,
 )
 from tests.model.ledger import Violation
@@ -137,7 +138,7 @@ _ANY_UPLOAD_WINS = uploads, 'keep_first', lambda merged, _: merged
         pytest.param(
             _FIRST_ARRIVAL_WINS,
             short(
-                ON_DEMAND,
+                THREE_REPLICAS,
                 'create rennes',
                 'partition nantes',
                 'rename rennes',
