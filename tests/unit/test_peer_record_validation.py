@@ -189,7 +189,10 @@ def test_a_peer_does_not_fill_the_disk(origin, monkeypatch):
         Peer(
             origin,
             lambda frames: [
-                *(b'\1%d' % number for number in range(50)),
+                *(
+                    codec.encode(with_(kind='unheard', id=str(n)))
+                    for n in range(50)
+                ),
                 *frames,
             ],
         ),

@@ -256,7 +256,12 @@ def test_p8_rebuild_releases_deleted_images(store, records):
         'image',
         IMAGE,
         lambda present: {
-            'deletion': {'deleted': True, 'deleted_at': 1, 'status': 'deleted'}
+            'deletion': {
+                'deleted': True,
+                'deleted_at': 1,
+                'status': 'deleted',
+            },
+            'purged': True,
         },
     )
     path, entry = entry_at(store, 5)
