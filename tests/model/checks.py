@@ -350,7 +350,9 @@ class Checks:
 
     def _leftovers(self):
         for node in self._cloud:
-            node.run('store', 'gc')
+            result = node.attempt('store', 'gc')
+            if result.status:
+                yield f'{node}: {result.messages}'
             for image in (*self._ledger, *self._ledger.second_uploads):
                 if image.chunks_at([node]):
                     yield f'{node} still stores {image}'
