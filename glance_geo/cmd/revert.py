@@ -4,13 +4,14 @@
 import argparse
 import datetime
 
-from glance_geo.assembly import metadata
+from glance_geo.assembly import local, metadata
 from glance_geo.cmd import cells, confirmation, output
 from glance_geo.cmd.output import Column, format_count
 from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.core import site_names, units
 from glance_geo.core.records import limits
 from glance_geo.operations import site_revert
+from glance_geo.operations.live_data import LiveDataFinder
 
 _COLUMNS = (
     'Record',
@@ -94,6 +95,7 @@ class SiteRevert(output.Lister):
             site,
             parsed_args.since,
             parsed_args.keep_site,
+            LiveDataFinder(local.local_agent(conf)),
         )
         report = operation.preview(ProgressBars())
         summary = 'This was a dry run. Nothing was changed.'

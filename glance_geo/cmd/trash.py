@@ -1,13 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """Commands that list, restore and purge the images in the trash."""
 
-from glance_geo.assembly import metadata, stores
+from glance_geo.assembly import local, metadata, stores
 from glance_geo.cmd import cells, confirmation, output
 from glance_geo.cmd.output import Column
 from glance_geo.conf import options
 from glance_geo.core import errors, units
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.operations import trash
+from glance_geo.operations.live_data import LiveDataFinder
 
 _COLUMNS = (
     'ID',
@@ -100,7 +101,10 @@ class TrashRestore(output.ShowOne):
         data_api = metadata.installed_data_api(conf)
         previous_id = _resolve_trashed_id(data_api.records, parsed_args.image)
         restored = trash.restore(
-            data_api, previous_id, lambda image: stores.is_local(conf, image)
+            data_api,
+            previous_id,
+            lambda image: stores.is_local(conf, image),
+            LiveDataFinder(local.local_agent(conf)),
         )
         return ('ID', 'Previous ID', 'Name'), (
             restored.id,

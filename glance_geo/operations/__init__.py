@@ -12,6 +12,7 @@ format the results. The package itself does not parse arguments or print.
 - ``seeding``: storing an image file as this node's replica
 - ``transfers``: listing, pausing and resuming transfers between sites
 - ``trash``: restoring and purging deleted images
+- ``live_data``: asking sites whether they still have a deleted image's data
 - ``conflicts``: fields that several sites changed concurrently
 - ``quarantine``: invalid and unreadable records
 - ``barriers``: checking whether a write has reached this site

@@ -15,6 +15,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.cluster.recovery import RecordRevert, Recovery
 from glance_geo.replication.cluster.retirement import SoleReplica
+from glance_geo.replication.cluster.trashed_data import DataFinder, find_data
 
 
 @dataclasses.dataclass(frozen=True)
@@ -37,6 +38,7 @@ class SiteRevert:
     :param since_us: the earliest arrival time of the changes at this site, in
         microseconds since 1970
     :param keeps_site: do not retire the site
+    :param find: finds the data of an image that returns from the trash
     :raises ConfigurationInvalid: this site cannot revert that site
     """
 
@@ -46,6 +48,7 @@ class SiteRevert:
         site: str,
         since_us: int,
         keeps_site: bool = False,
+        find: DataFinder = find_data,
     ):
         if problem := _find_problem(records, site, since_us):
             raise errors.ConfigurationInvalid(
@@ -56,7 +59,7 @@ class SiteRevert:
         self._since_us = since_us
         self._keeps_site = keeps_site
         self._recovery = Recovery(
-            records, records.site, () if keeps_site else [site]
+            records, records.site, () if keeps_site else [site], find
         )
 
     def preview(

@@ -24,6 +24,7 @@ from glance_geo.core.roles import Role
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.trashed_data import (
+    DataFinder,
     find_data,
     remaining_sites,
 )
@@ -137,7 +138,12 @@ def purge(records: RecordStore, image: str) -> None:
     records.update('image', image, lambda present: {}, is_limited=False)
 
 
-def restore(data_api: 'DataAPI', image: str, is_local: IsLocal) -> Record:
+def restore(
+    data_api: 'DataAPI',
+    image: str,
+    is_local: IsLocal,
+    find: DataFinder = find_data,
+) -> Record:
     """Restore an image from the trash as a private image with a new ID.
 
     No data is copied. The new image takes over the locations of the deleted
@@ -148,6 +154,7 @@ def restore(data_api: 'DataAPI', image: str, is_local: IsLocal) -> Record:
     :param image: ID of the deleted image
     :param is_local: returns True if this node has all data of an image; needed
         because the node's agent may not have reported the replica yet
+    :param find: finds the data at other nodes
     :returns: the record of the new image
     :raises ConfigurationInvalid: the image is not in the trash, no site has
         its data, it was restored before, or this site is neither its origin
@@ -168,7 +175,9 @@ def restore(data_api: 'DataAPI', image: str, is_local: IsLocal) -> Record:
         raise errors.ConfigurationInvalid(
             f'image {image} was already restored as {new_id}'
         )
-    origin, image_info, home = _choose_source(records, image_info, is_local)
+    origin, image_info, home = _choose_source(
+        records, image_info, is_local, find
+    )
     fields = _restored_fields(records, record, image_info, home)
     administrator = RequestContext(is_admin=True, overwrite=False)
     fields |= data_api.placement.derive_changes(
@@ -183,7 +192,10 @@ def restore(data_api: 'DataAPI', image: str, is_local: IsLocal) -> Record:
 
 
 def _choose_source(
-    records: RecordStore, image_info: ImageInfo, is_local: IsLocal
+    records: RecordStore,
+    image_info: ImageInfo,
+    is_local: IsLocal,
+    find: DataFinder,
 ) -> tuple[str, ImageInfo, str]:
     """Choose the locations to restore, and the home of the new image.
 
@@ -214,7 +226,7 @@ def _choose_source(
         )
         if is_local(candidate):
             return origin, candidate, records.site
-        if sources := find_data(
+        if sources := find(
             records, candidate, remaining_sites(records)
         ).sources:
             # The home never evicts, so prefer a site that has not deleted it.
@@ -228,10 +240,10 @@ def _choose_source(
             )
             return origin, candidate, home
     raise errors.ConfigurationInvalid(
-        f'image {image_info.image} cannot be restored: no site reports a '
-        'complete replica of its data, and shards are missing too. If a '
+        f'image {image_info.image} cannot be restored: no reachable site has '
+        'a complete replica of its data, and shards are missing too. If a '
         'disconnected or drained site has the data, reconnect that site or '
-        'cancel its drain'
+        'cancel its drain. The local agent must be running'
     )
 
 

@@ -263,6 +263,7 @@ class Agent:
                 routes.REPLICA_PROGRESS.bind(
                     storage.cluster_progress.collect_progress
                 ),
+                routes.LIVE_REPORTS.bind(storage.cluster_progress.ask_sites),
                 routes.PULLS.bind(storage.local_progress.pulls),
                 routes.RETRY.bind(storage.local_progress.retry),
                 routes.EVICT.bind(self.chunks.evict),

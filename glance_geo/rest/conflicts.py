@@ -11,6 +11,7 @@ from glance_geo.core.records.families import PROPERTIES
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.api import DataAPI
 from glance_geo.operations import conflicts, trash
+from glance_geo.operations.live_data import LiveDataFinder
 from glance_geo.rest import policies
 from glance_geo.rest.calls import Call, Document, Image, Routes
 from glance_geo.rest.errors import ApiError, as_conflict
@@ -277,7 +278,10 @@ def restore_image(call: Call) -> Document:
     site = call.site
     with as_conflict(call.sees_details):
         restored = trash.restore(
-            _data_api(call), call.path_argument, site.is_local
+            _data_api(call),
+            call.path_argument,
+            site.is_local,
+            LiveDataFinder(site.agent),
         )
     return {
         'id': restored.id,

@@ -176,3 +176,15 @@ def test_p4_changes_of_an_edge_home_under_release_0_9_are_kept(cloud):
     values = cloud.values('nantes', image)
     assert values.items() >= {**widened, 'name': 'after the upgrade'}.items()
     assert_nothing_rejected(cloud)
+
+
+def test_p4_a_second_upload_is_a_conflict_after_its_site_is_lost(cloud):
+    image = cloud.create('paris', QUEUED)
+    cloud.sync()
+    cloud.write('paris', image, upload('2'))
+    cloud.write('lille', image, upload('3'))
+    cloud.send('lille', 'rennes')
+    cloud.converge('paris', 'rennes', 'nantes')
+    assert cloud.values('nantes', image)['data'] == data('2')
+    (conflict,) = conflicts.open_conflicts(cloud['nantes'])
+    assert cloud.values('nantes', conflict.id)['data'] == data('3')

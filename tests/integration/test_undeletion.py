@@ -398,3 +398,22 @@ def test_p8_node_remove_names_the_last_replica_in_the_trash(make_cloud):
     cloud.sleep(120)
     refusal = first.attempt('node', 'remove', 'paris/b')
     assert image in refusal.messages and 'trash purge' in refusal.messages
+
+
+def test_a_report_of_an_unreachable_site_is_no_proof_of_data(make_cloud):
+    cloud = make_cloud('paris', 'rennes', 'lyon', edge=['rennes', 'lyon'])
+    paris, rennes, lyon = cloud
+    images = [rennes.images.create(bytes([n]) * 50_000) for n in (1, 2)]
+    cloud.sleep(10)
+    for image in images:
+        lyon.images.delete(image)
+    cloud.sync()
+    cloud.isolate(rennes)
+    refused = paris.attempt('trash', 'restore', images[0])
+    assert refused.status and 'no reachable site' in refused.messages
+    cloud.heal()
+    paris.run('trash', 'restore', images[0])
+    rennes.lose_disk()
+    result = paris.attempt('site', 'revert', 'lyon', '--since', '2000-01-01')
+    assert result.status
+    assert {row['outcome'] for row in result.output} == {'failed'}

@@ -193,6 +193,7 @@ def test_a_peer_does_not_fill_the_disk(origin, monkeypatch):
                     codec.encode(with_(kind='unheard', id=str(n)))
                     for n in range(50)
                 ),
+                b'\1undecodable',
                 *frames,
             ],
         ),

@@ -16,6 +16,7 @@ from glance_geo.core.records import collisions, fields
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Creation, Record, merge_all
 from glance_geo.core.records.resolution import resolve
+from glance_geo.core.topology import incarnation_site
 
 CONTENT_SCHEMES = ('geo', 'ipfs')
 """The schemes of the locations that name their data by its hash."""
@@ -155,16 +156,20 @@ def keep_home(merged: Record) -> Record:
     return merged.with_fields({'home': kept}) if kept else merged
 
 
-def displace_lost(before: Record, after: Record, site: str) -> list[Record]:
-    """Return a site's upload as a new, private image if a merge has undone it.
+def displace_lost(before: Record, after: Record) -> list[Record]:
+    """Return an upload as a new, private image if a merge has undone it.
 
-    :param before, after: the site's record before and after the merge
+    Every site computes the same ID and origin for the new image.
+
+    :param before, after: a state of the record, and a merge that includes it
     :returns: the new image, which keeps the data where it is, or no image
     """
-    locations = _locations(before) if is_uploader(before, site) else {}
+    locations = _locations(before) if is_complete(before) else {}
     if not locations or _shares_upload(before, after):
         return []
-    creation = Creation(int(completed_at(before)), site, min(locations)[:12])
+    key = min(locations)
+    dot, value = min(before.fields[LOCATIONS.field(key)].items())
+    creation = Creation(value.hlc, incarnation_site(dot[0]), key[:12])
     return [
         collisions.displace(dataclasses.replace(before, creation=creation))
     ]

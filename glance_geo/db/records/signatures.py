@@ -8,7 +8,7 @@ the record or merges a peer's copy into it, so glance-api needs no private key.
 
 import collections
 import dataclasses
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from glance_geo.core import decisions, errors
@@ -301,8 +301,23 @@ class SignedMerge:
             return collisions.reconcile(local, incoming)
         merged = self._unite(local, incoming, demoted)
         self._report_undone_changes(local, merged)
-        lost = uploads.displace_lost(local, merged, self._records.site)
-        return [merged, *(one for one in lost if self._may_keep(one, merged))]
+        return [merged, *self._lost_uploads(local, merged)]
+
+    def _lost_uploads(self, local: Record, merged: Record) -> Iterator[Record]:
+        """Yield a new image for each upload that a merge has undone.
+
+        A core site also saves those that a core site has signed, because their
+        site may never return.
+        """
+        states = (
+            [local] if uploads.is_uploader(local, self._records.site) else []
+        )
+        if self._is_core and uploads.is_complete(merged):
+            states += (v.state for v in merged.versions if v.is_core)
+        for state in states:
+            for second in uploads.displace_lost(state, merged):
+                if self._may_keep(second, merged):
+                    yield second
 
     def _may_keep(self, second: Record, first: Record) -> bool:
         """Return False for a second upload that peers would reject as an alias

@@ -31,6 +31,7 @@ from glance_geo.core.records.resolution import (
 from glance_geo.core.records.revert import UndoEntry
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.trashed_data import (
+    DataFinder,
     find_data,
     has_other_source,
     remaining_sites,
@@ -50,9 +51,9 @@ _NO_DATA = (
     'from a backup'
 )
 _UNPROVEN_DATA = (
-    'the image is active again, but the remaining sites report only partial '
-    'replicas. Download the image to verify it, and restore it from a backup '
-    'if that fails'
+    'the image is active again, but no reachable site confirms a complete '
+    'replica. Reconnect all sites, download the image to verify it, and '
+    'restore it from a backup if that fails'
 )
 
 
@@ -95,6 +96,7 @@ class Recovery:
 
     :param local_site: the name of this site
     :param retiring: sites whose replicas no longer count
+    :param find: finds the data of an image that returns from the trash
     """
 
     def __init__(
@@ -102,10 +104,12 @@ class Recovery:
         records: SiteRecords,
         local_site: str,
         retiring: Collection[str] = (),
+        find: DataFinder = find_data,
     ):
         self._records = records
         self._site = local_site
         self._retiring = retiring
+        self._find = find
         self._awaiting_data: set[str] = set()
 
     @property
@@ -278,7 +282,7 @@ class Recovery:
             return result
         image_info = read_stored_image(self._records, present)
         sites = remaining_sites(self._records, self._retiring)
-        found = find_data(self._records, image_info, sites)
+        found = self._find(self._records, image_info, sites)
         if not trash.has_data(after):
             uris = sorted(
                 one.uri for one in (*image_info.locations, *image_info.files)

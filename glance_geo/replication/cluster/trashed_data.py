@@ -3,7 +3,7 @@
 
 import collections
 import dataclasses
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
 from glance_geo.core.images.image_info import ImageInfo
@@ -26,6 +26,10 @@ class FoundData(NamedTuple):
     stored: dict[str, int]
     sources: set[str]
     has_enough_chunks: bool
+
+
+DataFinder = Callable[[RecordReader, ImageInfo, Collection[Record]], FoundData]
+"""A function with the contract of ``find_data``."""
 
 
 def remaining_sites(

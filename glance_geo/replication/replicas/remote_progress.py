@@ -29,6 +29,7 @@ from glance_geo.replication.replicas.progress import LocalProgress
 from glance_geo.replication.rpc import messages
 from glance_geo.replication.rpc.local_messages import (
     ImageQuery,
+    LiveReportsRequest,
     ReplicaProgress,
 )
 from glance_geo.replication.rpc.node_clients import NodeClients
@@ -100,6 +101,7 @@ class ClusterProgress:
         self._peers = peers
         self._nodes = nodes
         self._health = health
+        self._runtime = runtime
         self._clock = runtime.clock
         self._limit = runtime.limit(_CONCURRENCY)
         # The key is (image ID, name of the site or node).
@@ -143,6 +145,33 @@ class ClusterProgress:
             away=sorted(unreachable),
             missing=missing,
         )
+
+    def ask_sites(self, request: LiveReportsRequest) -> ReplicaProgress:
+        """Ask every node of some sites for its reports, without any cache."""
+        reports: list[Replica] = []
+        clients = [
+            client
+            for site in request.sites
+            if (peer := self._peers.get(site))
+            for client in self._nodes.for_site(peer.client).values()
+        ]
+        if self._site in request.sites:
+            reports += self._local_progress.current_reports(request.image)
+            clients += self._nodes.same_site().values()
+
+        def ask(client: PeerClient) -> Reports | None:
+            try:
+                return request_reports(client, request.image)
+            except errors.GeoError:
+                return None
+
+        away = {*request.sites} - {self._site}
+        responses = self._runtime.map('reports', ask, clients, _CONCURRENCY)
+        for client, response in zip(clients, responses, strict=True):
+            if response is not None:
+                reports += response
+                away.discard(client.site)
+        return ReplicaProgress(_encode_reports(*reports), sorted(away))
 
     def handle_request(
         self, caller: str, request: messages.ProgressRequest

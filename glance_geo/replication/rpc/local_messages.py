@@ -115,6 +115,13 @@ class ReplicaProgress(Result, frozen=True):
     missing: str | None = None
 
 
+class LiveReportsRequest(Message, frozen=True):
+    """Requests the current replica reports of all nodes of some sites."""
+
+    image: str
+    sites: list[str]
+
+
 class PullsRequest(Message, frozen=True):
     """Requests one page of the unfinished downloads, sorted by image ID.
 
@@ -325,6 +332,9 @@ COLLECT_PINS = LocalRoute('/pins', Empty, Empty, LocalPool.MAINTENANCE)
 
 REPLICA_PROGRESS = LocalRoute(
     '/replica-progress', ImageQuery, ReplicaProgress, LocalPool.SITES
+)
+LIVE_REPORTS = LocalRoute(
+    '/live-reports', LiveReportsRequest, ReplicaProgress, LocalPool.SITES
 )
 PULLS = LocalRoute('/pulls', PullsRequest, PullsPage)
 RETRY = LocalRoute('/retry', RetryRequest, RetryResponse)
