@@ -147,6 +147,7 @@ class Actions:
         )
 
     def _update(self, node, image, **values):
+        node.images.show(image.id)  # A site waits for an image that it lacks.
         shown = shown_at(node, image)
         changes = {k: v for k, v in values.items() if v != shown.get(k)}
         if not changes:
