@@ -105,7 +105,8 @@ def _format_gc_problems(result):
             f'Nothing was removed: the manifest of '
             f'{_format_images(result.blocked)} cannot be read, so the chunks '
             f'in use are unknown. Run "glance-geo store check --repair" or '
-            f'delete the image, and then run "glance-geo store gc" again.'
+            f'delete and purge the image, and then run "glance-geo store gc" '
+            f'again.'
         )
     for image, reason in result.kept.items():
         yield (
