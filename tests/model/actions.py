@@ -27,7 +27,7 @@ _DAY = 86_400
 _LONG_JUMPS = (31 * _DAY, -400 * _DAY)
 _MIN_SITES = 2
 # The time after which an operator interrupts a command that waits.
-_COMMAND_SECONDS = 300
+_COMMAND_SECONDS = 120
 # An eviction that has its lease goes ahead, even if the lease's node is lost.
 _EVICTION_SECONDS = 15
 _FAST_LINK, _SLOW_LINK = 12e6, 20e3
