@@ -326,7 +326,9 @@ class Checks:
                 try:
                     data = node.images.download(id)
                 except RequestFailed as error:
-                    if error.status != 403:
+                    # A site that has a part of the data aborts the response.
+                    is_denied = 'that its placement allows' in str(error)
+                    if error.status != 403 and not is_denied:
                         yield f'{image} at {node}: {error}'
                 else:
                     readers.append(node)
