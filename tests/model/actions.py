@@ -578,7 +578,7 @@ class Actions:
         if self._succeeds(first, 'node', 'remove', node.name):
             self._cloud.remove(node)
             self._ledger.removed.add(node.name)
-            self._cloud.sleep(5)  # The agent notices at its next heartbeat.
+            self._cloud.sleep(60)  # The agent lists it as unknown for a time.
             listed = [row['node'] for row in first.run('node', 'list')]
             self._require(
                 node.name not in listed, 'a removed node is gone', listed
