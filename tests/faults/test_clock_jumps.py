@@ -1,8 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """A clock reading alone never destroys anything."""
 
+from unittest import mock
+
 import pytest
 
+from glance_geo.core import errors
 from glance_geo.core.records import observed_time
 from glance_geo.core.roles import Role
 from glance_geo.replication.cluster import membership
@@ -166,3 +169,17 @@ def test_a_retirement_with_a_wrong_clock_revokes_the_right_keys(cloud, days):
     cloud.wait_for(lambda: rennes.status().retired == ['nantes'])
     until = membership.revoked(rennes.records.get('site', 'nantes'))
     assert issued <= until < rennes.records.now_us() + 86_400e6
+
+
+def test_a_deletion_without_the_count_begins_its_period_later(pair):
+    paris, _ = pair
+    image = paris.images.create(DATA)
+    unavailable = errors.BackendUnavailable('no quorum')
+    with mock.patch.object(
+        paris.records.observed, 'read', side_effect=unavailable
+    ):
+        paris.images.delete(image)
+    for expected in ([image], []):
+        pair.skip(8 * DAY)
+        pair.sleep(2 * MINUTE)
+        assert trashed(paris) == expected

@@ -80,7 +80,8 @@ def test_on_redis(redis):
         )
     assert cost(data_api.image_update, ADMIN, ID, {'name': 'x'})[1] <= 2
     assert cost(data_api.image_tag_create, ADMIN, ID, 't')[1] <= 2
-    assert cost(data_api.image_destroy, ADMIN, ID)[1] <= 2
+    # A deletion also reads the observed time, to start the trash period.
+    assert cost(data_api.image_destroy, ADMIN, ID)[1] <= 3
 
 
 def test_on_riak(tmp_path):

@@ -88,10 +88,7 @@ def make_all_calls(node, other, image, queued):
         lambda: pull(records, peer),
         lambda: gc.exchange_round(records, peer),
         lambda: home.forward(
-            records,
-            agent.peers,
-            node.site,
-            messages.PlacementRequest(queued, {}),
+            records, agent.peers, messages.PlacementRequest(queued, {})
         ),
         lambda: agent.claim_home(queued),
         lambda: node.images.download(image),

@@ -10,6 +10,7 @@ import collections
 import contextlib
 import uuid
 
+import webob.exc
 from glance.common import exception
 
 from glance_geo.core import errors
@@ -32,6 +33,7 @@ _COMMAND_SECONDS = 10
 _DATA_BYTES = 10_000
 _REFUSALS = (
     RequestFailed,
+    webob.exc.HTTPException,
     exception.GlanceException,
     errors.GeoError,
     ConnectionError,

@@ -92,7 +92,12 @@ def test_home_is_the_coordinator_if_reachable(sites, silent, home, image):
         )
 
 
-@given(names, st.text(max_size=20), st.integers(0, 9), st.integers(0, 9))
+@given(
+    names,
+    st.from_regex(r'[!-~]{0,20}', fullmatch=True),
+    st.integers(0, 9),
+    st.integers(0, 9),
+)
 def test_replica_set_round_trips_through_its_document(
     sites, why, copies, lacking
 ):

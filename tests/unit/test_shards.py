@@ -21,7 +21,6 @@ from glance_geo.operations import prefetch
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement.drain import ImageHandoff
 from glance_geo.replication.replicas import leases
-from glance_geo.store.chunks.references import COPY, Reference
 from tests.unit import test_shard_interleavings as orders
 from tests.unit.test_eviction_interleavings import (
     IMAGE,
@@ -59,7 +58,11 @@ def test_p8_shard_that_no_longer_fits_is_not_evicted():
     with pytest.raises(
         errors.ImageDataUnavailable, match='must keep its shard'
     ):
-        cluster.nodes['rennes'].evictor.evict(Reference(IMAGE, MANIFEST, COPY))
+        cluster.nodes['rennes'].evictor.evict(
+            eviction.EvictionCandidate(
+                eviction.EvictionKind.SURPLUS, IMAGE, MANIFEST
+            )
+        )
     cluster.check()
 
 

@@ -418,6 +418,9 @@ class RecordGC(Protocol):
         :returns: (record, version token for a conditional write) pairs
         """
 
+    def begin_trash_period(self, key: str) -> None:
+        """Let a deleted record's trash period begin now, unless it changes."""
+
     def compact_tombstone(self, record: Record, token: Any) -> bool:
         """Shrink a deleted record to the data that stops it from reappearing.
 

@@ -16,6 +16,9 @@ START_US = 1 << 56
 """The first value of the count. Periods that have no recorded start, such as
 those of release 0.9.0, begin here. It is large so that cutoffs stay positive.
 """
+NOT_STARTED_US = 2 * START_US
+"""The start of a period for which the count was unavailable, until an agent
+begins the period."""
 DAY_US = 86_400_000_000
 MAX_STEP_US = 600_000_000
 _MIN_STEP_US = 1_000_000

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Garbage collection of tombstones and of other obsolete records."""
 
+import contextlib
 import itertools
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -251,12 +252,21 @@ class RecordCollector:
 
         :raises StaleToken: the record changed during the call
         """
+        self._change_receipt(key, is_purged=True)
+
+    def begin_trash_period(self, key: str) -> None:
+        """Let a deleted record's trash period begin now, unless it changes."""
+        with contextlib.suppress(errors.StaleToken):
+            count_us = self._records.observed.read().count_us
+            self._change_receipt(key, observed_us=count_us)
+
+    def _change_receipt(self, key: str, **values: Any) -> None:
         entry = self._backend.get(key)
         if entry is None:
             return
         record = self._records.read(key, entry)
         if receipt := trash.receipt_of(record):
-            record.receipt = receipt._replace(is_purged=True)
+            record.receipt = receipt._replace(**values)
             self._backend.put(
                 key,
                 codec.encode(record),

@@ -181,9 +181,14 @@ class RecordStore(RecordEntries):
         self, receipt: DeletionReceipt | None
     ) -> DeletionReceipt | None:
         """Return a receipt whose trash period begins now."""
-        return receipt and receipt._replace(
-            observed_us=self.observed.read().count_us
-        )
+        if receipt is None:
+            return None
+        try:
+            count_us = self.observed.read().count_us
+        except errors.BackendUnavailable:
+            # On Riak, a partition can hide the count but not the record.
+            count_us = observed_time.NOT_STARTED_US
+        return receipt._replace(observed_us=count_us)
 
     def _is_core(self, site: str) -> bool:
         if self._signatures:

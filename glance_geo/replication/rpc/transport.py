@@ -141,7 +141,7 @@ class HTTPSTransport(Transport):
                 tls = stream.get_extra_info('ssl_object') if stream else None
                 yield RawResponse(
                     response.status_code,
-                    tls.getpeercert() if tls else None,
+                    _certificate(tls) if tls else None,
                     response.headers.get('date'),
                     time.monotonic() - self._timers.sent,
                     response.iter_raw(),
@@ -159,6 +159,15 @@ class HTTPSTransport(Transport):
     def close(self) -> None:
         for http in self._pools.values():
             http.close()
+
+
+def _certificate(tls: Any) -> Any:
+    """Return the server's certificate on a connection that has responded."""
+    try:
+        return tls.getpeercert()
+    except ValueError as error:
+        # OpenSSL forgets the handshake when the connection fails.
+        raise ConnectionError('the server closed the connection') from error
 
 
 class RequestTimers(threading.local):

@@ -40,6 +40,7 @@ from glance_geo.core.records import (
     sibling_pruning,
     trash,
 )
+from glance_geo.core.records.observed_time import NOT_STARTED_US
 from glance_geo.core.records.record import Record, includes
 from glance_geo.core.records.resolution import acknowledge_deletion
 from glance_geo.core.records.stability_rounds import Round
@@ -151,6 +152,8 @@ def collect_tombstones(
     now_us = records.now_us()
     waiting, blocked, collected = 0, collections.Counter[str](), 0
     for record, token in records.gc.tombstones(now_us - age_us):
+        if record.receipt and record.receipt.observed_us == NOT_STARTED_US:
+            records.gc.begin_trash_period(record.key)
         # The index has only wall-clock times, which the writing site chose.
         if trash.is_recent(record, records.trash_since_us) or (
             record.kind == 'task'
