@@ -75,6 +75,7 @@ LOG = logging.getLogger(__name__)
 # Some requests take the peer long to process, so the round-trip time is the
 # minimum of this many samples.
 _RTT_SAMPLES = 8
+_CLOCK_SAMPLE_SECONDS = 900.0
 # Bytes allowed after the final frame, for the end of the transfer coding.
 _TRAILER_MAXIMUM = 4096
 # A node counts as unresponsive for this long after a failure. It must then be
@@ -180,8 +181,6 @@ class PeerClient:
     :ivar rtt: round-trip time in seconds, including minimal processing; None
         before the first request
     :ivar link: the measurements from which the encoding is chosen
-    :ivar clock_ahead: seconds by which the peer's clock is ahead; None if
-        unknown
     """
 
     def __init__(
@@ -201,7 +200,7 @@ class PeerClient:
         self.certificate: Certificate | None = None
         self.certificate_expired = False
         self.rtt: float | None = None
-        self.clock_ahead: int | None = None
+        self._clock_sample: tuple[int | None, float] = None, 0.0
         self.last_error: str | None = None
         self.bytes_received = 0
         self._transport = transport
@@ -211,6 +210,17 @@ class PeerClient:
         self.link = LinkEstimate()
         self._failed_at = self._outage_began = -math.inf
         self._peer_vector = PeerVectorCache()
+
+    @property
+    def clock_ahead(self) -> int | None:
+        """Seconds by which the peer's clock is ahead; None if unknown.
+
+        A sample expires, because a clock can be corrected while this node has
+        no reason to call the peer.
+        """
+        ahead, at = self._clock_sample
+        is_recent = self._clock.monotonic() - at < _CLOCK_SAMPLE_SECONDS
+        return ahead if is_recent else None
 
     @property
     def rate(self) -> float | None:
@@ -627,7 +637,10 @@ class PeerClient:
                 )
                 if raw.status >= 400:
                     raise self._error(raw.status, response)
-                self.clock_ahead = _clock_offset(raw.date, self._clock.time())
+                self._clock_sample = (
+                    _clock_offset(raw.date, self._clock.time()),
+                    self._clock.monotonic(),
+                )
                 samples = (*self._rtt_samples, raw.rtt)[-_RTT_SAMPLES:]
                 self._rtt_samples, self.rtt = samples, min(samples)
                 self.last_error = None
