@@ -188,3 +188,23 @@ def test_p4_a_second_upload_is_a_conflict_after_its_site_is_lost(cloud):
     assert cloud.values('nantes', image)['data'] == data('2')
     (conflict,) = conflicts.open_conflicts(cloud['nantes'])
     assert cloud.values('nantes', conflict.id)['data'] == data('3')
+
+
+def test_p4_a_first_upload_stays_without_a_countersignature(cloud):
+    image = cloud.create('paris', QUEUED)
+    cloud.sync()
+    cloud.write('paris', image, {'home': 'rennes'})
+    cloud.send('paris', 'rennes')
+    cloud.write('rennes', image, upload('2') | {'owner': 'ops'})
+    # This core site is like one that was restored from an older backup.
+    cloud.write('lille', image, upload('3'))
+    for source, target in (('lille', 'rennes'), ('rennes', 'lille')):
+        cloud.send(source, target)
+        assert cloud.values(target, image)['data'] == data('2')
+    cloud.converge()
+    values = cloud.values(STOLEN, image)
+    assert (values['data'], values['owner']) == (data('2'), 'ops')
+    assert 'loc:3' not in values
+    (conflict,) = conflicts.open_conflicts(cloud[STOLEN])
+    assert cloud.values(STOLEN, conflict.id)['data'] == data('3')
+    assert_nothing_rejected(cloud)

@@ -197,11 +197,20 @@ class Ledger:
         nodes = [node for node in self._cloud if node.site == site]
         self.stolen.add(site)
         self.record_lost_metadata(nodes[0], self.honest)
+        has_lost_log = any(node.role is Role.CORE for node in self.restored)
         for image in (*self, *self.second_uploads):
             if site in (image.origin, image.uploader):
                 image.is_uncertain = True
             if image.origin == site:
                 image.zone = None
+            # A core site loses its undo log with its disk.
+            image.is_uncertain |= has_lost_log and any(
+                node.site == site
+                for node in (
+                    *image.deleted_by,
+                    *(w.node for w in image.writes),
+                )
+            )
             if any(node.site == site for node in image.deleted_by):
                 image.is_uncertain |= not image.is_in_trash
                 image.deleted_by = [

@@ -599,6 +599,9 @@ class SiteRecords(RecordWriter, Protocol):
     def undo_log(self) -> RecordUndoLog:
         """The changes of edge sites that can be reverted."""
 
+    def countersign_pending(self) -> None:
+        """Make the countersignatures that earlier merges could not write."""
+
     def sign(self, record: Record) -> Record:
         """Return a stored record in the form that other sites accept."""
 

@@ -14,7 +14,7 @@ from typing import Any
 
 from glance_geo.core.records import collisions, fields
 from glance_geo.core.records.families import LOCATIONS
-from glance_geo.core.records.record import Creation, Record, merge_all
+from glance_geo.core.records.record import Creation, Record, covers, merge_all
 from glance_geo.core.records.resolution import resolve
 from glance_geo.core.topology import incarnation_site
 
@@ -101,6 +101,12 @@ def replaces_data(before: Record, after: Record) -> bool:
     return any(value and value != new.get(k) for k, value in old.items())
 
 
+def has_same_bytes(first: Record, second: Record) -> bool:
+    """Return True if two images have the same secure hash."""
+    hash_value = content(first).get('hash')
+    return bool(hash_value) and hash_value == content(second).get('hash')
+
+
 def _shares_upload(first: Record, second: Record) -> bool:
     """Return True if two active states stem from the same upload.
 
@@ -110,6 +116,22 @@ def _shares_upload(first: Record, second: Record) -> bool:
         dict(LOCATIONS.of(state.fields)).keys() for state in (first, second)
     )
     return not first_keys.isdisjoint(second_keys)
+
+
+def missed_handovers(states: Sequence[Record]) -> list[Record]:
+    """Return the states whose home the concurrent uploads did not know of."""
+    complete = [state for state in states if is_complete(state)]
+    return [
+        state
+        for state in states
+        if complete
+        and not is_complete(state)
+        and not any(
+            covers(other.context, dot)
+            for other in complete
+            for dot in state.fields.get('home', ())
+        )
+    ]
 
 
 def keep_first(merged: Record, states: Sequence[Record]) -> Record:

@@ -178,12 +178,36 @@ def core_state(record: Record, versions: Versions) -> Record:
     states = [v.state for v in _ordered(v for v in versions if v.is_core)]
     if len(states) < 2:
         return (states or [Record(record.kind, record.id, record.creation)])[0]
+    missed = uploads.missed_handovers(states)
+    states = [
+        _with_upload(state, versions) if state in missed else state
+        for state in states
+    ]
     # An edge site can have two core sites adopt two values that each claim to
     # replace the other. The merge would then leave the field empty.
     merged = merge_all(states)
     lost = set.intersection(*({*s.fields} for s in states)) - {*merged.fields}
     merged = merged.with_fields({n: states[0].fields[n] for n in lost})
     return uploads.keep_home(uploads.keep_first(merged, states))
+
+
+def _with_upload(handover: Record, versions: Versions) -> Record:
+    """Return a signed handover with the upload of the site that it names.
+
+    That upload needs no countersignature to compete with the upload at a core
+    site that was restored, and had forgotten the handover.
+    """
+    edits = [
+        version
+        for version in versions
+        if not version.is_core
+        and authority.may_upload(handover, version.signer.site)
+    ]
+    states = [handover, *(edit.state for edit in edits)]
+    names = {n for s in states for n in s.fields if uploads.is_upload_field(n)}
+    result = _apply(handover, edits, names).record
+    # The other changes of those versions are judged in the later steps.
+    return dataclasses.replace(result, context=handover.context)
 
 
 def owners_state(record: Record, versions: Versions) -> Record:
@@ -298,7 +322,10 @@ def needs_countersignature(record: Record, site: str, is_core: bool) -> bool:
     upload, a handover or a restriction therefore binds other edge sites only
     after the origin or a core site has signed it.
     """
-    if all(version.is_core for version in record.versions) or not (
+    cores = [version.state for version in record.versions if version.is_core]
+    if is_core and uploads.missed_handovers(cores):
+        return True
+    if len(cores) == len(record.versions) or not (
         is_core or site == authority.origin_of(record)
     ):
         return False

@@ -118,6 +118,8 @@ class RecordStore(RecordEntries):
         self.clock = clock or HybridClock(wall_ms)
         self.changed = changed
         self._check = check
+        # After a restart, anti-entropy replicates these records instead.
+        self._unconfirmed: set[tuple[str, str]] = set()
         self._may_be_isolated = has_peers
         self._limiter = WriteLimiter(backend, limits or MetadataLimits())
 
@@ -485,18 +487,33 @@ class RecordStore(RecordEntries):
             return False  # The deletion reached the sender earlier.
         merge = SignedMerge(self, self._signatures, sender)
         changed = self._merge(incoming, merge.reconcile, not is_bootstrap)
-        for id in merge.countersign:
-            # If this site cannot write now, a later merge tries again.
-            with contextlib.suppress(errors.GeoError):
+        self._unconfirmed.update(
+            (incoming.kind, id) for id in merge.countersign
+        )
+        if merge.countersign:
+            self.countersign_pending()
+        if merge.refusal:
+            raise merge.refusal
+        return changed
+
+    def countersign_pending(self) -> None:
+        """Write to the merged records that other sites need this site's
+        signature of. Stops if the site cannot write, as while it catches up.
+        """
+        for kind, id in [*self._unconfirmed]:
+            self._unconfirmed.discard((kind, id))
+            try:
                 self.update(
-                    incoming.kind,
+                    kind,
                     id,
                     lambda present: None if present is None else {},
                     is_limited=False,
                 )
-        if merge.refusal:
-            raise merge.refusal
-        return changed
+            except errors.BackendUnavailable:
+                self._unconfirmed.add((kind, id))
+                return
+            except errors.GeoError as error:
+                LOG.info('Cannot countersign %s %s: %s', kind, id, error)
 
     def _receive_edge_marker(self, marker: Record, is_bootstrap: bool) -> bool:
         """Handle a deletion marker that no core site has signed.

@@ -313,7 +313,11 @@ class SignedMerge:
             [local] if uploads.is_uploader(local, self._records.site) else []
         )
         if self._is_core and uploads.is_complete(merged):
-            states += (v.state for v in merged.versions if v.is_core)
+            states += (
+                v.state
+                for v in merged.versions
+                if v.is_core and not uploads.has_same_bytes(v.state, merged)
+            )
         for state in states:
             for second in uploads.displace_lost(state, merged):
                 if self._may_keep(second, merged):

@@ -425,6 +425,7 @@ def pull(
     :raises Unreachable: the link failed; received records are kept, and the
         next pull resumes
     """
+    records.countersign_pending()
     if records.replicates:
         # The backend has all records. The request only tests the link, and
         # tells the peer this node's address.
