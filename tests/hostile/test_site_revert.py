@@ -251,3 +251,16 @@ def test_p10_a_false_rollback_does_not_make_a_revert_erase_data(cloud):
     cloud.sync()
     cloud.revert(since).run()
     assert 'data' in cloud.values('paris', image)
+
+
+def test_p10_a_revert_does_not_bring_back_a_forbidden_change(cloud):
+    image = cloud.create('paris')
+    since = begin_theft(cloud)
+    cloud.write('rennes', image, {'name': 'too late'})
+    cloud.send('rennes', STOLEN)
+    cloud.write(STOLEN, image, {'owner': 'evil'})
+    cloud.write('paris', image, {'protected': True})
+    before = cloud.values('paris', image)
+    cloud.send(STOLEN, 'paris')
+    cloud.revert(since).run()
+    assert cloud.values('paris', image) == before

@@ -25,6 +25,7 @@ from glance_geo.core.records.record import (
     Record,
     Sibling,
     Siblings,
+    SignedVersion,
     ValueRemoval,
     covers,
 )
@@ -99,6 +100,7 @@ class _Merge:
             if (version.is_core or _site(dot) == version.signer.site)
             and dot not in new
             and not covers(self._before.context, dot)
+            and not self._is_forbidden(version, name)
         }
         # A value that only received another dot has not changed.
         added, removed = (
@@ -113,6 +115,16 @@ class _Merge:
             )
         )
         return FieldChange(added, removed)
+
+    def _is_forbidden(self, version: SignedVersion, name: str) -> bool:
+        """Return True for a change that had no effect, and that a revert of
+        another site must therefore not bring back.
+        """
+        before, site = self._before, version.signer.site
+        if version.is_core or before.creation is None:
+            return False
+        changed = before.with_fields({name: version.state.fields[name]})
+        return bool(authority.denials(before, before, changed, site, [name]))
 
     def writers(self, name: str, dot: Dot) -> set[str]:
         """Return the sites that can be responsible for a new value."""
