@@ -36,10 +36,13 @@ class LiveDataFinder:
     ) -> FoundData:
         reported = find_data(records, image_info, sites)
         if image_info.image not in self._confirmed:
+            # In this order, because a site can receive the record that takes
+            # over the data between two questions.
+            former_ids = sorted(image_info.names - {image_info.image})
             self._confirmed[image_info.image] = set().union(
                 *(
                     self._ask(name, reported.stored, bool(image_info.files))
-                    for name in sorted(image_info.names)
+                    for name in (*former_ids, image_info.image)
                 )
             )
         confirmed = [

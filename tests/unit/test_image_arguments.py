@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from glance_geo.assembly import metadata, stores
+from glance_geo.assembly import local, metadata, stores
 from glance_geo.core import errors
 from glance_geo.db import api
 from tests.support import commands
@@ -27,6 +27,7 @@ def sites(monkeypatch):
     conf = {}
     monkeypatch.setattr(commands.App, 'configuration', lambda app: conf)
     monkeypatch.setattr(metadata, 'installed_data_api', lambda conf: paris)
+    monkeypatch.setattr(local, 'local_agent', lambda conf: None)
     monkeypatch.setattr(stores, 'is_local', lambda conf, image: True)
     return paris, rennes
 

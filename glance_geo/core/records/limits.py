@@ -28,6 +28,7 @@ KIB, MIB = 1024, 1024 * 1024
 _STATE = frozenset(
     (
         'data',
+        'home',
         'deactivated',
         'deleted',
         'deleted_at',
