@@ -99,7 +99,7 @@ class DataAPICalls:
     def _forward_placement(
         self, image_id: str, changes: dict[str, Any], denial: Exception
     ) -> None:
-        """Have the site that manages an image widen its placement."""
+        """Ask the image's origin or a core site to widen its placement."""
         reason = str(denial)[0].upper() + str(denial)[1:]
         try:
             self._node_agent.widen_placement(image_id, changes)
@@ -110,6 +110,7 @@ class DataAPICalls:
             ) from error
         except errors.PeerRefused as error:
             raise webob.exc.HTTPForbidden(
-                explanation=f'{reason}. They do so on request only for a '
-                'site that may already store the image.'
+                explanation=f'{reason}. This site cannot request the change, '
+                'because it may not store the image or the image is '
+                'protected. Make the change at a core site.'
             ) from error

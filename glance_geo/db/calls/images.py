@@ -200,7 +200,8 @@ class ImageCalls(DataAPICalls):
             if new_columns.get('status') == 'active' and (
                 columns['status'] in ('queued', *UPLOADING_STATUSES)
             ):
-                changes['home'] = site  # See ``uploads.keep_home``.
+                # The uploader wins if a former home names itself concurrently.
+                changes['home'] = site
             names = (name for _, name, _ in property_fields(current, site))
             preserved = {
                 *(atomic_props or ()),

@@ -497,8 +497,9 @@ class RecordStore(RecordEntries):
         return changed
 
     def countersign_pending(self) -> None:
-        """Write to the merged records that other sites need this site's
-        signature of. Stops if the site cannot write, as while it catches up.
+        """Add an empty write to each record that needs this site's signature,
+        so that other sites pull it. If the site cannot write, as while it
+        catches up, the remaining records wait for the next call.
         """
         for kind, id in [*self._unconfirmed]:
             self._unconfirmed.discard((kind, id))
