@@ -285,7 +285,9 @@ def test_p7_zones_apply_to_uploads_imports_and_local_replicas(sites):
     rennes.set(image, geo_zones='paris')
     refused = rennes.read(image)
     assert refused.status_code == 403 and 'geo_zones' in refused.text
-    wait(lambda: paris.show(image)['geo_zones'] == 'paris')
+    # Paris made that change itself, perhaps before it learned of the upload.
+    paris.wait_active(image)
+    assert paris.show(image)['geo_zones'] == 'paris'
     assert paris.read(image).content == b'data'
 
 

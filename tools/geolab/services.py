@@ -48,8 +48,9 @@ def _agent(lab, name):
     directory = lab.directory / name
 
     def answers():
-        with socket.socket(socket.AF_UNIX) as probe:
-            return not probe.connect_ex(str(directory / 'run' / 'agent.sock'))
+        # The agent binds this socket last, when it already serves its peers.
+        with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
+            return not probe.connect_ex(str(directory / 'run/agent.sock.hint'))
 
     argv = [
         program('glance-geo-agent', lab.code.get(name)),
