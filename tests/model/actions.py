@@ -19,7 +19,14 @@ from glance_geo.operations.adoption.cleanup import OldCopyDeleter
 from glance_geo.operations.adoption.copier import ImageCopier
 from glance_geo.operations.adoption.verification import GeoStore
 from tests.cloud.images import RequestFailed
-from tests.model.ledger import PLACEMENT, Image, Write, shown_at, values_at
+from tests.model.ledger import (
+    PLACEMENT,
+    Image,
+    Write,
+    retired_at,
+    shown_at,
+    values_at,
+)
 from tests.model.thief import Thief
 from tests.support.migrations import Files
 
@@ -500,10 +507,10 @@ class Actions:
         """Return True if an image is no reason for a site to stay."""
         if not image.data or not image.chunks_at(self._site(node)):
             return True
-        zones = {
-            None,
-            *(self._ledger.zones[n.site] for n in self._others(node)),
-        }
+        # An edge site is not trusted with an image that it has deleted.
+        excluded = {n.site for n in image.deleted_by if n.role is Role.EDGE}
+        sites = {n.site for n in self._others(node)} - excluded
+        zones = {None, *(self._ledger.zones[site] for site in sites)}
         return image.is_intact and not any(
             (name == 'geo_zones' and value not in zones)
             or (name == 'geo_policy' and value in ('local', 'sites'))
@@ -538,6 +545,13 @@ class Actions:
         self._cloud.sleep(5)
         self.lose_site(node, image, rng)
         self._update(edge, image, kernel_id=f'kernel-{self.label}')
+
+    def repeat_lost_retirements(self):
+        """Retire again the removed sites that ``check`` reports as down."""
+        core = next(n for n in self._cloud if n.role is Role.CORE)
+        lost = self._ledger.lost_retirements & self._ledger.removed
+        for site in sorted(lost - retired_at(core)):
+            self._insist(core, 'site', 'retire', site, '--force')
 
     def _insist(self, node, *words):
         """Run a command, after repairing all faults if that is necessary."""

@@ -120,6 +120,7 @@ def run(history: History, known_faults=()):
             checks.after_step()
         actions.label = max((step.label for step in history.steps), default=0)
         actions.heal(None, None, None)
+        actions.repeat_lost_retirements()
         actions.revert(None, None, random.Random(history.seed))
         checks.after_healing()
         return cloud.environment.clock.now, [node.requests for node in cloud]

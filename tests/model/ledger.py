@@ -138,6 +138,8 @@ class Ledger:
     :ivar second_uploads: uploads to images that had data at another site,
         which must reappear under new IDs
     :ivar removed: the names of the sites and nodes that were removed
+    :ivar lost_retirements: the sites whose retirement was lost with the only
+        site that knew of it
     :ivar restored: the nodes that have lost their metadata disk
     :ivar stolen: the names of the sites that were ever stolen
     """
@@ -147,6 +149,7 @@ class Ledger:
         self.images: dict[int, Image] = {}
         self.second_uploads: list[Image] = []
         self.removed: set[str] = set()
+        self.lost_retirements: set[str] = set()
         self.restored = set()
         self.stolen: set[str] = set()
         self._cloud, self._known_faults = cloud, known_faults
@@ -186,6 +189,9 @@ class Ledger:
             for node in survivors:
                 seen = join(seen, writes_at(node, image))
             image.is_uncertain |= not includes(seen, writes_at(victim, image))
+        self.lost_retirements |= retired_at(victim).difference(
+            *map(retired_at, survivors)
+        )
 
     def record_lost_data(self, survivors):
         """Note the images that a fault has destroyed."""
@@ -218,6 +224,12 @@ class Ledger:
                 ]
                 image.is_in_trash &= bool(image.deleted_by)
             image.writes = [w for w in image.writes if w.node.site != site]
+
+
+def retired_at(node):
+    """Return the names of the sites that a node knows to be retired."""
+    sites = node.records.list('site')
+    return {s.id for s in sites if resolved_values(s).get('retired')}
 
 
 def writes_at(node, image):
