@@ -19,7 +19,6 @@ Glance.
 - ``green``: compatibility with eventlet
 """
 
-from glance_geo import green, logs
+from glance_geo import logs
 
 logs.install()
-green.hide_trio()

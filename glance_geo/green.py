@@ -27,17 +27,6 @@ def _patcher() -> Any:
     return patcher if patcher and patcher.is_monkey_patched('thread') else None
 
 
-def hide_trio() -> None:
-    """Make imports of trio fail cleanly if eventlet has patched the process.
-    The call is idempotent.
-
-    httpcore imports trio if it is installed, and works without it. With green
-    sockets, the import fails with an error that httpcore does not handle.
-    """
-    if _patcher():
-        sys.modules.setdefault('trio', None)  # type: ignore[arg-type]
-
-
 def yield_control() -> None:
     """Let other eventlet green threads run. Call this during long computations
     that never block.

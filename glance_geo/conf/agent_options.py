@@ -83,7 +83,9 @@ agent_opts = [
         help='Seconds to wait for a response before a request to a peer '
         'site is aborted. The peer is then marked unreachable, unless the '
         'measured behaviour of its link explains the delay. Increase it for '
-        'links with very high latency.',
+        'links with very high latency. A request on a reused connection is '
+        'repeated on a new one if TCP cannot deliver it in a fifth of this '
+        'time, or if it gets no response.',
     ),
     cfg.FloatOpt(
         'unknown_image_timeout',

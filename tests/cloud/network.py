@@ -10,7 +10,6 @@ import contextlib
 import time
 from typing import Any
 
-import httpx
 import webob
 
 from glance_geo.core.status import ServerStatus
@@ -193,10 +192,7 @@ def local_agent_class(network):
                 server.program.process,
                 self._timeout,
             )
-            return httpx.Response(
-                response.status_int,
-                headers=response.headerlist,
-                content=response.body,
-            )
+            error_name = response.headers.get(local_client.ERROR_HEADER)
+            return response.status_int, error_name, response.body
 
     return SimulatedLocalAgent

@@ -39,6 +39,17 @@ def interim_answers(connected):
         yield b'HTTP/1.1 102 Processing\r\n\r\n' * 100
 
 
+def endless_continue(connected):
+    while True:
+        yield b'HTTP/1.1 100 Continue\r\n\r\n' * 100
+
+
+def endless_trailers(connected):
+    yield CHUNKED + b'0\r\n'
+    while True:
+        yield b'x: y\r\n' * 1000
+
+
 def endless_headers(connected):
     yield OK
     for number in itertools.count():
@@ -118,6 +129,8 @@ ALL = (
     silent,
     dripping_header,
     interim_answers,
+    endless_continue,
+    endless_trailers,
     endless_headers,
     dripping_body,
     dripping_chunks,

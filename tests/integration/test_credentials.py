@@ -261,17 +261,10 @@ def test_p5_notifications_and_pulls_use_one_connection(cloud):
 
 
 @pytest.mark.real_time
-def test_a_client_that_is_closed_during_a_response_is_unreachable(cloud):
+def test_a_closed_client_is_unreachable(cloud):
     paris, rennes = cloud
     client = rennes.client(paris)
-
-    def close_inside_ssl(response):
-        socket = response.extensions['network_stream'].get_extra_info('socket')
-        client.close()
-        socket._sslobj.getpeercert()
-
-    for http in client._transport._transport._pools.values():
-        http.event_hooks['response'].append(close_inside_ssl)
-    for _ in range(2):
-        with pytest.raises(errors.Unreachable, match='no longer a peer'):
-            client.notify()
+    client.notify()
+    client.close()
+    with pytest.raises(errors.Unreachable, match='no longer a peer'):
+        client.notify()

@@ -54,8 +54,24 @@ for filters in ({}, {'deleted': False}):
 """
 THE_AGENT_CAN_BE_ASKED = """
 from glance_geo.replication.rpc.local_client import LocalAgent
-import httpcore
+from glance_geo.replication.rpc import framing
+import socket
 assert not LocalAgent(f'{directory}/none.sock').runs()
+listener = eventlet.listen(f'{directory}/agent.sock', socket.AF_UNIX)
+
+def serve():
+    sock, _ = listener.accept()
+    body = framing.pack({'a': 1})
+    while sock.recv(4096):
+        sock.sendall(b'HTTP/1.1 200 OK\\r\\n')
+        sock.sendall(b'Content-Length: %d\\r\\n\\r\\n' % len(body))
+        time.sleep(0)
+        sock.sendall(body)
+
+eventlet.spawn(serve)
+agent = LocalAgent(f'{directory}/agent.sock')
+for _ in range(2):
+    assert agent.call('/status', {}) == {'a': 1}
 """
 WHAT_A_CALL_RAISES_IS_RAISED = """
 import errno, os

@@ -15,7 +15,6 @@ from glance_geo.core.status import AgentStatus, Rejections, ServerStatus
 from glance_geo.replication.api.listeners import serve_local, serve_metrics
 from glance_geo.replication.monitoring import metrics
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.rpc import transport as rpc_transport
 from glance_geo.replication.rpc.limits import (
     TOO_MANY_CONNECTIONS,
     TOO_MANY_FROM_SITE,
@@ -123,26 +122,6 @@ def test_p5_a_short_response_is_sent_in_one_write():
         sock.sendall(b'GET / HTTP/1.1\r\nHost: x\r\n\r\n')
         assert sock.recv(4096).endswith(b'\r\n\r\nsomething')
     serving.stop()
-
-
-def test_p5_a_short_request_is_sent_in_one_write():
-    received = []
-
-    def answer():
-        sock, _ = listener.accept()
-        with sock:
-            received.append(sock.recv(4096))
-            sock.sendall(b'HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n')
-
-    transport = rpc_transport.TimedTransport(
-        None, rpc_transport.RequestTimers(), 1, 0.0
-    )
-    with socket.create_server(('127.0.0.1', 0)) as listener:
-        threading.Thread(target=answer, daemon=True).start()
-        url = f'http://127.0.0.1:{listener.getsockname()[1]}/'
-        with httpx.Client(transport=transport) as client:
-            assert client.post(url, content=b'something').status_code == 200
-    assert received[0].endswith(b'\r\n\r\nsomething')
 
 
 @pytest.mark.parametrize(

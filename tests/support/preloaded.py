@@ -55,7 +55,6 @@ _GLANCE = (
     'glance_geo.rest.routes',
     'glance_store._drivers.s3',
     'glance_store._drivers.swift.store',
-    'httpcore',
     'oslo_messaging._drivers.impl_rabbit',
 )
 _OURS = (
@@ -70,8 +69,6 @@ _OURS = (
     'glance_geo.plugins.config_source',
     'glance_geo.replication.agent',
     'glance_geo.replication.rpc.local_client',
-    'httpcore',
-    'httpx',
 )
 IMPORTS = {
     'glance-geo': _OURS,

@@ -7,7 +7,7 @@
 - ``vector_cache``: sends version vectors as deltas
 - ``peer_client``, ``node_clients``: send requests to other nodes
 - ``local_client``: sends requests to the agent of the same node
-- ``transport``, ``connection_pool``: the HTTP connections of these clients
+- ``transport``, ``http_client``: the HTTP connections of these clients
 - ``server``, ``connection``, ``wsgi``: the HTTP server
 - ``fair_pool``: the server's threads, shared fairly between sites
 - ``limits``: limits on the time and the connections that a client can use

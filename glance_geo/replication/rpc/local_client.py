@@ -15,15 +15,14 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-import httpx
-
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.core.sql_events import SQLEvent
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.stats import encode_read_report
 from glance_geo.replication.rpc import framing, local_messages
-from glance_geo.replication.rpc.connection_pool import ReconnectingTransport
+from glance_geo.replication.rpc.http_client import Connection, HTTPClient
+from glance_geo.replication.rpc.limits import MinimumRatePolicy
 from glance_geo.replication.rpc.local_messages import (
     CatchUpRequest,
     FetchRequest,
@@ -90,25 +89,19 @@ class LocalAgent:
         self._outage_began = -math.inf
         self._failed_socket: int | None = None  # its creation time
         self._pid = 0
-        self._http: httpx.Client | None = None
+        self._http: HTTPClient | None = None
         self._notification_socket: socket.socket | None = None
 
-    def _transport(self, keep_alive: bool) -> httpx.HTTPTransport:
-        return httpx.HTTPTransport(
-            uds=self._path,
-            limits=httpx.Limits(
-                max_keepalive_connections=20 if keep_alive else 0
-            ),
-        )
+    def _connect(self, address: str, timeout: float) -> Connection:
+        with socket.socket(socket.AF_UNIX) as sock:
+            sock.settimeout(_CONNECT_SECONDS)
+            sock.connect(self._path)
+            return Connection(sock.dup())
 
     def _after_fork(self) -> None:
         if self._pid != os.getpid():
-            self._http = httpx.Client(
-                base_url='http://agent',
-                trust_env=False,
-                transport=ReconnectingTransport(self._transport),
-                timeout=httpx.Timeout(self._timeout, connect=_CONNECT_SECONDS),
-            )
+            pace = MinimumRatePolicy(grace=self._timeout)
+            self._http = HTTPClient(self._connect, self._timeout, pace)
             self._notification_socket = socket.socket(
                 socket.AF_UNIX, socket.SOCK_DGRAM
             )
@@ -183,31 +176,36 @@ class LocalAgent:
         :raises AgentUnavailable: the agent does not respond
         """
         try:
-            response = self._post(path, framing.pack(message))
-        except (httpx.TransportError, OSError) as error:
+            status, error_name, body = self._post(path, framing.pack(message))
+        except OSError as error:
             raise errors.AgentUnavailable(
                 f'glance-geo-agent does not respond on {self._path}: {error}'
             ) from error
-        if response.status_code == 200:
-            return framing.unpack(response.content, _RESPONSE_MAXIMUM)
-        if response.status_code == 500:
+        if status == 200:
+            return framing.unpack(body, _RESPONSE_MAXIMUM)
+        if status == 500:
             raise errors.GeoError(
                 f'glance-geo-agent failed to handle the request {path}; the '
                 'cause is in its log ("journalctl -u glance-geo-agent")'
             )
-        if ERROR_HEADER not in response.headers:  # rejected by the HTTP server
-            raise errors.AgentUnavailable(response.text.strip())
+        if error_name is None:  # rejected by the HTTP server
+            raise errors.AgentUnavailable(
+                body.decode(errors='replace').strip()
+            )
         # An agent of another release may send an unknown error class.
-        error_class = (
-            errors.class_by_name(response.headers[ERROR_HEADER])
-            or errors.GeoError
-        )
-        raise error_class(*framing.unpack(response.content))
+        error_class = errors.class_by_name(error_name) or errors.GeoError
+        raise error_class(*framing.unpack(body))
 
-    def _post(self, path: str, body: bytes) -> httpx.Response:
+    def _post(self, path: str, body: bytes) -> tuple[int, str | None, bytes]:
+        """Return the response's status, error class name and body."""
         self._after_fork()
         assert self._http is not None
-        return self._http.post(path, content=body)
+        with self._http.post('agent', path, body) as exchange:
+            return (
+                exchange.response.status,
+                exchange.response.getheader(ERROR_HEADER),
+                b''.join(exchange.pieces()),
+            )
 
     def _fetch(self, request: FetchRequest) -> Mapping[bytes, bytes]:
         """Request chunks, and let a reader wait for an agent that restarts."""
