@@ -16,7 +16,7 @@ import sys
 import typing
 from urllib.parse import urlsplit
 
-import httpx
+import requests
 from cryptography.fernet import Fernet
 
 from geolab import accounts, apart, planning, processes
@@ -226,11 +226,18 @@ def command(lab, name):
     )
 
 
+def _request(method, url, **options):
+    """Send a request without the proxies of the environment."""
+    with requests.Session() as session:
+        session.trust_env = False
+        return session.request(method, url, **options)
+
+
 def answers(site):
     """Return whether a site's Keystone is up."""
     try:
-        return httpx.get(site[ROLE]['public'], trust_env=False).is_success
-    except httpx.TransportError:
+        return _request('GET', site[ROLE]['public'], timeout=5).ok
+    except requests.RequestException:
         return False
 
 
@@ -239,16 +246,17 @@ def token(site, user):
 
     :param site: the ``sites.json`` entry of the site whose Keystone issues the
         token
-    :raises httpx.HTTPError: Keystone is down or rejects the request
+    :raises requests.RequestException: Keystone is down or rejects the request
     """
     domain = {'domain': {'id': 'default'}}
     credentials = {'name': user, 'password': accounts.PASSWORD, **domain}
     project = {'name': accounts.USERS[user].project, **domain}
     identity = {'methods': ['password'], 'password': {'user': credentials}}
-    response = httpx.post(
+    response = _request(
+        'POST',
         f'{site[ROLE]["public"]}/auth/tokens',
         json={'auth': {'identity': identity, 'scope': {'project': project}}},
         timeout=120,
-        trust_env=False,
     )
-    return response.raise_for_status().headers['X-Subject-Token']
+    response.raise_for_status()
+    return response.headers['X-Subject-Token']
