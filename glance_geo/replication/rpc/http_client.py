@@ -17,7 +17,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any
+from typing import Any, cast
 
 from glance_geo.replication.rpc.limits import MinimumRatePolicy, TimeAllowance
 
@@ -55,7 +55,7 @@ class _TimedStream(io.RawIOBase):
     """The use of a socket by one request. Closing it leaves the socket open.
 
     :ivar allowance: the time left for the current stage of the request
-    :ivar patience: seconds that a read waits for more data once it has some
+    :ivar linger: seconds that a read waits for more data once it has some
     :ivar received: bytes read since the caller last reset this count
     """
 
@@ -63,7 +63,7 @@ class _TimedStream(io.RawIOBase):
         self._socket = sock
         self._deadline = time.monotonic() + pace.limit
         self.allowance = TimeAllowance(pace)
-        self.patience = 0.0
+        self.linger = 0.0
         self.received = 0
 
     def readable(self) -> bool:
@@ -105,7 +105,7 @@ class _TimedStream(io.RawIOBase):
         """
         receive = self._socket.recv_into
         filled = count = receive(buffer)
-        self._socket.settimeout(self.patience)
+        self._socket.settimeout(self.linger)
         until = time.monotonic() + _PIECE_SECONDS
         # If the connection has failed, the next read fails too.
         with contextlib.suppress(OSError):
@@ -125,8 +125,9 @@ class Exchange:
     def __init__(self, connection: Connection, pace: MinimumRatePolicy):
         self.connection = connection
         self._pace = pace
-        self._stream: Any = _TimedStream(connection.sock, pace)
-        self.response = http.client.HTTPResponse(self._stream)
+        self._stream = _TimedStream(connection.sock, pace)
+        # The parser needs nothing of a socket but makefile().
+        self.response = http.client.HTTPResponse(cast(Any, self._stream))
         self._is_complete = False
 
     @property
@@ -166,7 +167,7 @@ class Exchange:
         self._is_complete = self.response.length == 0
         self._stream.allowance = TimeAllowance(self._pace)
         # Only a body of known length is certain to continue.
-        self._stream.patience = _PIECE_SECONDS if self.response.length else 0.0
+        self._stream.linger = _PIECE_SECONDS if self.response.length else 0.0
 
     def pieces(self) -> Iterator[bytes]:
         """Yield the body as it arrives, in non-empty pieces.
