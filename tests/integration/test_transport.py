@@ -182,10 +182,14 @@ class TestUnfinishedBody:
     def test_truncation_is_an_error(self, make_peer, start):
         peer = make_peer()
         peer.response = start
-        with peer.post() as response:
-            socket.socket.shutdown(peer.connections[0], socket.SHUT_WR)
-            with pytest.raises(ConnectionError, match='truncated'):
+
+        def read():
+            with peer.post() as response:
+                socket.socket.shutdown(peer.connections[0], socket.SHUT_WR)
                 list(response.pieces)
+
+        with pytest.raises(ConnectionError, match='truncated'):
+            read()
 
     def test_closing_the_transport_aborts_it(self, make_peer, start):
         peer, has_begun = make_peer(), threading.Event()

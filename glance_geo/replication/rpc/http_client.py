@@ -14,6 +14,7 @@ import dataclasses
 import http.client
 import io
 import socket
+import ssl
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -51,20 +52,67 @@ class Connection:
     is_obsolete: Callable[[], bool] = lambda: False
 
 
-class _TimedStream(io.RawIOBase):
-    """The use of a socket by one request. Closing it leaves the socket open.
+class Exchange(io.RawIOBase):
+    """One request on a connection, and the stream of its response.
 
-    :ivar allowance: the time left for the current stage of the request
-    :ivar linger: seconds that a read waits for more data once it has some
-    :ivar received: bytes read since the caller last reset this count
+    Closing the stream leaves the connection open.
+
+    :ivar response: the status and the headers
+    :ivar rtt: seconds between sending the request and receiving the headers
+    :ivar received: bytes read since the request or the last piece of the body
     """
 
-    def __init__(self, sock: socket.socket, pace: MinimumRatePolicy):
-        self._socket = sock
+    def __init__(self, connection: Connection, pace: MinimumRatePolicy):
+        self.connection = connection
+        self._pace = pace
         self._deadline = time.monotonic() + pace.limit
-        self.allowance = TimeAllowance(pace)
-        self.linger = 0.0
+        self._allowance = TimeAllowance(pace)
+        self._has_ended = False
         self.received = 0
+        # The parser needs nothing of a socket but makefile().
+        self.response = http.client.HTTPResponse(cast(Any, self))
+
+    @property
+    def is_reusable(self) -> bool:
+        """Whether the connection is ready for another request."""
+        return not self.response.will_close and (
+            self._has_ended or self.response.length == 0
+        )
+
+    def begin(self, request: bytes, timeout: float) -> None:
+        """Send an encoded request, and read the headers of the response.
+
+        :param timeout: seconds within which the headers must arrive
+        """
+        unsent = memoryview(request)
+        # A server that stops reading may have said why.
+        with contextlib.suppress(ConnectionError, ssl.SSLError):
+            while unsent:
+                # Take the time before sending. If the thread were descheduled
+                # after sending, a distant site would appear close.
+                sent_at = time.monotonic()
+                unsent = unsent[
+                    self._wait(self.connection.sock.send, unsent) :
+                ]
+        self._allowance = TimeAllowance(self._pace.fixed_timeout(timeout))
+        self.response.begin()
+        if self.response.status < http.HTTPStatus.OK:
+            self.response.will_close = True
+            raise ConnectionError('the server sent an interim response')
+        self.rtt = time.monotonic() - sent_at
+        self._allowance = TimeAllowance(self._pace)
+
+    def pieces(self) -> Iterator[bytes]:
+        """Yield the body as it arrives, in non-empty pieces.
+
+        Let errors propagate to ``HTTPClient.post``, which translates them.
+        """
+        while piece := self.response.read1(_PIECE_BYTES):
+            self.received = 0
+            yield piece
+        if self.response.length:
+            raise ConnectionError('the response is truncated')
+        self._has_ended = True
 
     def readable(self) -> bool:
         return True
@@ -73,128 +121,42 @@ class _TimedStream(io.RawIOBase):
         """Return the file from which ``http.client`` reads the response."""
         return io.BufferedReader(self, _BUFFER_BYTES)
 
-    def _wait(self, transfer: Callable[[Any], int], data: Any) -> int:
-        started_at = time.monotonic()
-        if started_at > self._deadline:
-            raise TimeoutError('the request exceeded its total time limit')
-        if self.allowance.left:
-            self._socket.settimeout(self.allowance.left)
-            with contextlib.suppress(TimeoutError):
-                count = transfer(data)
-                self.allowance.record_wait(
-                    time.monotonic() - started_at, count
-                )
-                return count
-        raise TimeoutError('timed out: the peer is silent or too slow')
-
-    def write(self, data: Any) -> int:
-        return self._wait(self._socket.send, data)
-
     def readinto(self, buffer: Any) -> int:
-        if self.received > _BYTES_WITHOUT_PIECE:
-            raise ConnectionError('the headers of the response are too long')
-        count = self._wait(self._receive, buffer)
-        self.received += count
-        return count
-
-    def _receive(self, buffer: memoryview) -> int:
         """Wait for data, and add the data that follows it closely.
 
         ``recv_into`` returns one TLS record of at most 16 KiB. Passing each
         record to the caller costs more than decrypting it.
         """
-        receive = self._socket.recv_into
-        filled = count = receive(buffer)
-        self._socket.settimeout(self.linger)
+        if self.received > _BYTES_WITHOUT_PIECE:
+            raise ConnectionError('the headers of the response are too long')
+        sock = self.connection.sock
+        filled = first = count = self._wait(sock.recv_into, buffer)
+        # Only a body of known length is certain to continue.
+        sock.settimeout(
+            _PIECE_SECONDS if isinstance(self.response.length, int) else 0.0
+        )
         until = time.monotonic() + _PIECE_SECONDS
         # If the connection has failed, the next read fails too.
         with contextlib.suppress(OSError):
             while count and filled < len(buffer) and time.monotonic() < until:
-                count = receive(buffer[filled:])
-                filled += count
+                filled += (count := sock.recv_into(buffer[filled:]))
+        self._allowance.record_wait(0.0, filled - first)
+        self.received += filled
         return filled
 
-
-class Exchange:
-    """One request on a connection, and its response.
-
-    :ivar response: the status and the headers
-    :ivar rtt: seconds between sending the request and receiving the headers
-    """
-
-    def __init__(self, connection: Connection, pace: MinimumRatePolicy):
-        self.connection = connection
-        self._pace = pace
-        self._stream = _TimedStream(connection.sock, pace)
-        # The parser needs nothing of a socket but makefile().
-        self.response = http.client.HTTPResponse(cast(Any, self._stream))
-        self._is_complete = False
-
-    @property
-    def is_unanswered(self) -> bool:
-        """After ``begin`` failed, whether no byte of a response arrived."""
-        return not self._stream.received
-
-    @property
-    def is_reusable(self) -> bool:
-        """Whether the connection is ready for another request."""
-        return self._is_complete and not self.response.will_close
-
-    def begin(self, request: bytes, timeout: float) -> None:
-        """Send an encoded request, and read the headers of the response.
-
-        :param timeout: seconds within which the headers must arrive
-        """
-        unsent = memoryview(request)
-        while unsent:
-            # Take the time before sending. If the thread were descheduled
-            # after sending, a distant site would appear close.
-            sent_at = time.monotonic()
-            try:
-                unsent = unsent[self._stream.write(unsent) :]
-            except TimeoutError:
-                raise
-            except OSError:
-                break  # The server may have said why it rejects the request.
-        self._stream.allowance = TimeAllowance(
-            self._pace.fixed_timeout(timeout)
-        )
-        with _parsing():
-            self.response.begin()
-        if self.response.status < http.HTTPStatus.OK:
-            raise ConnectionError('the server sent an interim response')
-        self.rtt = time.monotonic() - sent_at
-        self._is_complete = self.response.length == 0
-        self._stream.allowance = TimeAllowance(self._pace)
-        # Only a body of known length is certain to continue.
-        self._stream.linger = _PIECE_SECONDS if self.response.length else 0.0
-
-    def pieces(self) -> Iterator[bytes]:
-        """Yield the body as it arrives, in non-empty pieces.
-
-        :raises OSError: the body is truncated, malformed or too slow
-        """
-        with _parsing():
-            while piece := self.response.read1(_PIECE_BYTES):
-                self._stream.received = 0
-                self._is_complete = self.response.length == 0
-                yield piece
-        if self.response.length:
-            raise ConnectionError('the response is truncated')
-        self._is_complete = True
-
-
-@contextlib.contextmanager
-def _parsing() -> Iterator[None]:
-    try:
-        yield
-    except http.client.RemoteDisconnected as error:
-        raise ConnectionError('the server closed the connection') from error
-    except http.client.HTTPException as error:
-        # The error's own text would quote up to 64 KiB of the response.
-        raise ConnectionError(
-            f'the response is truncated or malformed ({type(error).__name__})'
-        ) from error
+    def _wait(self, transfer: Callable[[Any], int], data: Any) -> int:
+        started_at = time.monotonic()
+        if (
+            left := min(self._allowance.left, self._deadline - started_at)
+        ) > 0:
+            self.connection.sock.settimeout(left)
+            with contextlib.suppress(TimeoutError):
+                count = transfer(data)
+                self._allowance.record_wait(
+                    time.monotonic() - started_at, count
+                )
+                return count
+        raise TimeoutError('timed out: the peer is silent or too slow')
 
 
 class HTTPClient:
@@ -257,13 +219,20 @@ class HTTPClient:
                     timeout * _REPETITION_SHARE,
                 )
             self._check_open()
-            connection = self._connect(address, timeout)
-            with self._exchange(connection, key) as exchange:
+            with self._exchange(
+                self._connect(address, timeout), key
+            ) as exchange:
                 exchange.begin(request, timeout)
                 yield exchange
         except OSError:
             self._check_open()
             raise
+        except http.client.HTTPException as error:
+            self._check_open()
+            # The error's own text would quote up to 64 KiB of the response.
+            raise ConnectionError(
+                'the response is truncated or malformed'
+            ) from error
 
     def _begin_reused(self, exchange: Exchange, request: bytes) -> bool:
         """Begin an exchange, or return False if its connection seems dead."""
@@ -281,8 +250,9 @@ class HTTPClient:
             exchange.begin(request, self._timeout)
         except OSError as error:
             # A Unix socket cannot fail silently, so its server is just slow.
-            is_slow = isinstance(error, TimeoutError) and not is_remote
-            if is_slow or not exchange.is_unanswered:
+            if exchange.received or (
+                isinstance(error, TimeoutError) and not is_remote
+            ):
                 raise
             return False
         return True
