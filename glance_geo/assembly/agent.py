@@ -27,7 +27,7 @@ from glance_geo.conf.glance_directories import glance_directories
 from glance_geo.core import errors
 from glance_geo.core.roles import Role
 from glance_geo.core.topology import Address, NodeName
-from glance_geo.core.transfer.encoding import EncodingMode
+from glance_geo.core.transfer.blocks import EncodingMode
 from glance_geo.replication.runtime.clock import SystemClock
 
 if TYPE_CHECKING:
@@ -178,9 +178,10 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
     :raises ConfigurationInvalid: an option is invalid
     :raises StoreUnusable: the chunk store cannot be opened
     """
-    from glance_geo.assembly import ipfs, site_local_stores
+    from glance_geo.assembly import encoder, ipfs, site_local_stores
     from glance_geo.replication.agent import Agent
     from glance_geo.replication.runtime.runtime import Runtime
+    from glance_geo.store.chunks.chunkstore import ChunkStore
 
     registration.register(conf)
     options.check_site(conf)
@@ -205,6 +206,9 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
         discovers=True,
         nodes=_nodes(conf),
         keys=node_credentials,
+        run_encoder=functools.partial(encoder.run_in_child, str(chunks.path))
+        if isinstance(chunks, ChunkStore)
+        else None,
     )
 
     return agent
@@ -296,6 +300,7 @@ def _settings(conf: cfg.ConfigOpts) -> AgentSettings:
         transfer_rate=transfer_rate,
         site_transfer_rates=site_transfer_rates,
         transfer_encoding=EncodingMode(group.transfer_encoding),
+        transfer_cache_size=group.transfer_cache_size * 1024 * 1024,
         default_fill=group.geo_fill,
         site_dead_after=group.site_dead_after_hours * 3600,
         retired_marker=Path(retired_path(group.agent_socket)),

@@ -10,7 +10,7 @@ from oslo_config import cfg
 from glance_geo.conf.options import GROUP
 from glance_geo.core import errors
 from glance_geo.core.transfer import rates
-from glance_geo.core.transfer.encoding import EncodingMode
+from glance_geo.core.transfer.blocks import EncodingMode
 from glance_geo.core.transfer.rates import RateSchedule
 
 _UNITS = (
@@ -46,12 +46,23 @@ transfer_opts = [
         'transfer_encoding',
         default=EncodingMode.AUTO.value,
         choices=[mode.value for mode in EncodingMode],
-        help='How other sites encode the image data that this node '
-        'downloads. ``auto``: choose by the measured speed of each link, its '
-        'bandwidth limit and the available CPU time. ``smallest``: use '
-        'compression and deltas at any speed, even if a download takes '
-        'longer, for a link that is billed by volume. ``stored``: send '
-        'chunks as they are stored, which uses the least CPU time.',
+        help='The form in which this node downloads image data from other '
+        'sites. ``auto``: take compressed blocks and deltas if they are '
+        'ready and this node decodes them as fast as they arrive. '
+        '``smallest``: wait for them, even if a download takes longer, for a '
+        'link that is billed by volume. '
+        '``stored``: take chunks as they are stored, which uses the least '
+        'CPU time.',
+    ),
+    cfg.IntOpt(
+        'transfer_cache_size',
+        default=4096,
+        min=0,
+        help='Maximum size in MiB of the compressed blocks and deltas that '
+        'this node keeps for other sites, in the directory ``encoded`` of its '
+        'chunk store. The cache never takes more than a quarter of the free '
+        'space. With 0, the node encodes nothing, and sends all chunks as '
+        'they are stored.',
     ),
 ]
 

@@ -18,7 +18,7 @@ from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.status import AgentStatus, EvictionStatus, TombstoneStatus
 from glance_geo.core.topology import Address
 from glance_geo.replication import status
-from glance_geo.replication.api.chunk_handlers import ChunkHandlers
+from glance_geo.replication.api.block_server import BlockServer
 from glance_geo.replication.api.listeners import (
     LIMITS,
     RunningServer,
@@ -59,6 +59,7 @@ from glance_geo.replication.runtime.tasks import PeriodicTask
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync.attestation import SigningKeys
 from glance_geo.replication.sync_service import MetadataSyncService
+from glance_geo.replication.transfer import encoder
 from glance_geo.replication.transfer_service import TransferService
 
 LOG = logging.getLogger(__name__)
@@ -80,6 +81,7 @@ class Agent:
     :param address: returns the address that this node advertises, if any
     :param nodes: the site's node registry; None for a single-node site
     :param keys: signs this site's attestations; None disables them
+    :param run_encoder: runs an encoding job; by default in a thread
     """
 
     def __init__(
@@ -97,6 +99,7 @@ class Agent:
         discovers: bool = False,
         nodes: SiteNodes | None = None,
         keys: SigningKeys | None = None,
+        run_encoder: encoder.Runner | None = None,
     ):
         self.runtime = runtime
         self.site = site = settings.site
@@ -124,7 +127,12 @@ class Agent:
         self.peer_table = self.contacts.peers
         self.syncs = self.sync_service.syncs
         self.transfers = TransferService(
-            runtime, settings, self.contacts, records, store
+            runtime,
+            settings,
+            self.contacts,
+            records,
+            store,
+            run_encoder or functools.partial(encoder.run, store),
         )
         catalogue = Catalogue(records)
         self.storage = ReplicaService(
@@ -162,12 +170,13 @@ class Agent:
             self.sync_service.attested,
             self.sync_service,
         )
-        self.chunk_handlers = ChunkHandlers(
+        self.block_server = BlockServer(
             runtime,
             site,
             records,
             store,
-            self.transfers.seeder,
+            self.transfers.fetcher,
+            self.transfers.encodings,
             self.transfers.traffic.outgoing,
         )
         self.peer_server = self._peer_server()
@@ -196,7 +205,7 @@ class Agent:
             self.contacts.admission,
             [
                 *self.record_handlers.endpoints(),
-                *self.chunk_handlers.endpoints(),
+                messages.BLOCK.bind(self.block_server),
                 messages.JOIN.bind(sync.joins),
                 messages.PROBE.bind(
                     lambda _, request: sync.liveness.handle_probe(request)
@@ -443,7 +452,7 @@ class Agent:
         """
         credentials, contacts = self._credentials, self.contacts
         sync, storage = self.sync_service, self.storage
-        fetcher, chunks = self.transfers.fetcher, self.chunks
+        writer, chunks = self.transfers.writer, self.chunks
         catalogue = self.monitor.catalogue
         pulls = storage.local_progress.status()
         agent_status = dataclasses.replace(
@@ -477,10 +486,10 @@ class Agent:
             under_replicated=storage.health.status(),
             drain=storage.drain.status(),
             transfers=self.transfers.traffic.state(),
-            reads=fetcher.tracker.read_state(),
-            chunks_sent=self.chunk_handlers.sent,
-            chunks_received=fetcher.chunks_received,
-            chunks_passed_through=fetcher.chunks_passed_through,
+            reads=self.transfers.traffic.tracker.read_state(),
+            chunks_sent=self.block_server.sent,
+            chunks_received=writer.chunks_received,
+            chunks_passed_through=writer.chunks_passed_through,
             store=dataclasses.replace(
                 status.chunk_store_status(self._store),
                 error=chunks.collector.error,

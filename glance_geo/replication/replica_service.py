@@ -29,6 +29,7 @@ from glance_geo.replication.replicas.maintenance import (
 from glance_geo.replication.replicas.progress import LocalProgress
 from glance_geo.replication.replicas.remote_progress import ClusterProgress
 from glance_geo.replication.replicas.trash import TrashMonitor
+from glance_geo.replication.replicas.updates import UpdateEncoder
 from glance_geo.replication.replicas.watcher import ImageWatcher, RecordIndex
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
@@ -87,6 +88,7 @@ class ReplicaService:
             ipfs.reconcile_soon,
             transfers.source_finder,
             traffic,
+            transfers.block_cache,
             settings.default_fill,
         )
         self.glance = GlanceBackend(
@@ -122,6 +124,7 @@ class ReplicaService:
                 self.glance,
                 self.placement,
                 self.trash,
+                UpdateEncoder(runtime.clock, site, transfers.encodings),
             ],
             ReportCompactor(runtime.clock, records, node),
             index,

@@ -6,8 +6,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from glance_geo.core.placement import policy
-from glance_geo.core.transfer.arrivals import DEFAULT_HEDGE_BUDGET
-from glance_geo.core.transfer.encoding import EncodingMode
+from glance_geo.core.transfer.blocks import EncodingMode
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.replication.replicas.chunk_backend import ReplicaSettings
 from glance_geo.replication.sync.peer_sync import Intervals
@@ -31,8 +30,7 @@ class AgentSettings:
         unavailable source
     :ivar retired_marker: path of the file that tells glance-api that the site
         is retired; None if the node runs no glance-api
-    :ivar hedge_budget: the fraction of a download's chunks that may be
-        requested twice because they are late; 0 disables hedged requests
+    :ivar transfer_cache_size: maximum bytes of encoded blocks on disk
     """
 
     site: str
@@ -49,4 +47,4 @@ class AgentSettings:
     site_dead_after: float = 86_400.0
     read_stall_timeout: float = 30.0
     retired_marker: Path | None = None
-    hedge_budget: float = DEFAULT_HEDGE_BUDGET
+    transfer_cache_size: int = 4 << 30

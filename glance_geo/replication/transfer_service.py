@@ -4,13 +4,10 @@ fetcher.
 """
 
 import logging
-from collections.abc import Sequence
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.topology import site_of
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.replicas.inventory import ReplicaChanges
 from glance_geo.replication.replicas.sources import (
@@ -20,48 +17,17 @@ from glance_geo.replication.replicas.sources import (
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.settings import AgentSettings
-from glance_geo.replication.transfer.fetcher import Fetcher, FetchSettings
-from glance_geo.replication.transfer.seeder import Seeder
+from glance_geo.replication.transfer import encoder
+from glance_geo.replication.transfer.bases import BaseFinder
+from glance_geo.replication.transfer.block_cache import BlockCache
+from glance_geo.replication.transfer.dispatcher import Dispatcher
+from glance_geo.replication.transfer.encodings import Encodings
+from glance_geo.replication.transfer.fetcher import Fetcher
+from glance_geo.replication.transfer.requester import BlockRequester
+from glance_geo.replication.transfer.sink import GroupWriter
 from glance_geo.replication.transfer.throttle import Traffic
 
 LOG = logging.getLogger(__name__)
-
-
-class MeteredSources:
-    """The peers as ``ImageSources``, with counted and limited traffic."""
-
-    def __init__(self, resolver: SourceResolver, traffic: Traffic):
-        self._resolver = resolver
-        self._traffic = traffic
-
-    def permit(self, image: str, manifest: bytes) -> str:
-        return self._resolver.permit(image, manifest)
-
-    def tenant(self, image: str, manifest: bytes) -> str:
-        return self._resolver.tenant(image, manifest)
-
-    def allows(self, image: str, manifest: bytes, site: str) -> bool:
-        return self._resolver.allows(image, manifest, site)
-
-    def outage_start(self, image: str, manifest: bytes, since: float) -> float:
-        return self._resolver.outage_start(image, manifest, since)
-
-    def candidates(self, image: str, manifest: bytes) -> Sequence[Candidate]:
-        """Return the possible download sources of an image, best first.
-
-        Each has a rate-limited provider, and a rank that shows whether its
-        replica is complete, partial or at this site.
-
-        :raises ImageDataUnavailable: the image has no data with this manifest
-        """
-        return [
-            candidate._replace(
-                provider=self._traffic.limited(
-                    candidate.provider, site_of(candidate.node)
-                )
-            )
-            for candidate in self._resolver.candidates(image, manifest)
-        ]
 
 
 class TransferService:
@@ -70,7 +36,7 @@ class TransferService:
     :ivar source_finder: finds the other nodes that may have an image
     :ivar sources: decides whether an image may be read here, and from which
         nodes
-    :ivar seeder: the state of the images that peers download from this node
+    :ivar encodings: makes and finds the encoded blocks that peers request
     :ivar replica_changes: receives the chunks that the fetcher stores
     :ivar traffic: the bandwidth limits and the paused transfers
     """
@@ -82,17 +48,16 @@ class TransferService:
         contacts: PeerDirectory,
         records: SiteRecords,
         store: LocalChunks,
+        run_encoder: encoder.Runner,
     ):
         self._peers = contacts.peers
         site, nodes = contacts.site, contacts.nodes
         self.traffic = Traffic(
             runtime.clock,
-            site,
             records.local_state,
             nodes.notify_soon,
             settings.transfer_rate,
             settings.site_transfer_rates,
-            settings.transfer_encoding,
         )
         self.source_finder = SourceFinder(
             runtime.clock,
@@ -105,27 +70,37 @@ class TransferService:
         self.sources = SourceResolver(
             site, records, self.source_finder, settings.replicas.site_wide
         )
-        self.metered_sources = MeteredSources(self.sources, self.traffic)
-        self.seeder = Seeder(runtime, contacts.node)
         self.replica_changes = ReplicaChanges(runtime, store)
+        self.block_cache = BlockCache(store, settings.transfer_cache_size)
+        bases = BaseFinder(runtime, store, self.sources)
+        self.encodings = Encodings(
+            runtime, store, self.block_cache, bases, run_encoder
+        )
+        self.writer = GroupWriter(
+            runtime, store, self.sources, self.replica_changes
+        )
+        requester = BlockRequester(
+            runtime,
+            site,
+            settings.transfer_encoding,
+            self.traffic,
+            bases,
+            self.block_cache,
+        )
         self.fetcher = Fetcher(
             runtime,
-            FetchSettings(
-                contacts.node,
-                settings.read_stall_timeout,
-                settings.hedge_budget,
-            ),
-            store,
-            self.metered_sources,
-            self.seeder,
+            settings.read_stall_timeout,
+            self.sources,
+            self.writer,
+            Dispatcher(runtime, self.sources, requester),
             self.traffic.tracker,
-            self.replica_changes,
         )
 
     def close(self) -> None:
         """Commit the most recently received chunks at shutdown, logging any
         failure.
         """
+        self.encodings.stop()
         try:
             self.fetcher.close_idle_sessions(force=True)
         except errors.GeoError as error:

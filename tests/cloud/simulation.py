@@ -5,6 +5,7 @@ A seed determines the order of all events. Time passes only while the test
 waits, so an hour takes seconds. The disks are real.
 """
 
+import contextlib
 import datetime
 import functools
 import itertools
@@ -17,6 +18,7 @@ from oslo_utils import timeutils
 from studylib.clock import Clock, Process
 
 from glance_geo.assembly import agent as assembly
+from glance_geo.assembly import encoder
 from glance_geo.core.records import codec
 from glance_geo.core.topology import Address
 from glance_geo.db.records import node_registry
@@ -27,12 +29,15 @@ from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.rpc import local_client, peer_client
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.transfer.encoder import run as run_encoder
 from glance_geo.store import body, download
+from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.cloud import environment, network, programs
 
 # A command or request that takes longer than this is taken to hang.
 _HANG_SECONDS = 1800
 _DECODED_RECORDS = 2048
+_SECONDS_PER_BLOCK = 0.06
 
 
 class _NodeProcess(Process):
@@ -61,6 +66,14 @@ def _complete(future, work):
     except Exception as error:
         future.set_exception(error)
     return future
+
+
+def _encode_inline(directory, job):
+    """Run the encoder at about its real speed, without a child process."""
+    with contextlib.closing(ChunkStore(directory)) as store:
+        for output in run_encoder(store, job):
+            time.sleep(_SECONDS_PER_BLOCK)
+            yield output
 
 
 def _ordered(sign):
@@ -130,6 +143,7 @@ class Simulation(environment.Environment):
         self.patch(Runtime, 'system', self._new_runtime)
         self.patch(body, 'ThreadPoolExecutor', _InlineExecutor)
         self.patch(download, 'ThreadPoolExecutor', _InlineExecutor)
+        self.patch(encoder, 'run_in_child', _encode_inline)
         self.patch(agent, 'serve_local', self._serve_local)
         self.patch(agent, 'serve_peers', self._serve_peers)
         self.patch(assembly, 'https_transport', self._new_transport)

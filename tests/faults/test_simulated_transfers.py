@@ -15,9 +15,9 @@ from types import SimpleNamespace
 from unittest import mock
 
 import pytest
+from glance_geo.core.transfer.encoding import EncodingMode
 
 from glance_geo.core import errors
-from glance_geo.core.transfer.encoding import EncodingMode
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.core.transfer.token_bucket import BURST_SECONDS
 from glance_geo.replication.transfer import sources

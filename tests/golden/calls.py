@@ -11,6 +11,7 @@ from unittest import mock
 
 from benchlib import inprocess
 from cryptography import x509
+from glance_geo.core.transfer.requests import ComparisonRequest
 
 from glance_geo.core import errors
 from glance_geo.core.images import manifest as manifests
@@ -22,7 +23,6 @@ from glance_geo.core.replicas.model import decode_reports
 from glance_geo.core.topology import Address
 from glance_geo.core.transfer import bitmaps
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.core.transfer.requests import ComparisonRequest
 from glance_geo.replication.pki import certificates, tokens
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.peer_client import (

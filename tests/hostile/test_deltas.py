@@ -4,13 +4,13 @@
 from types import SimpleNamespace
 
 import pytest
-
-from glance_geo.core.images import deltas
 from glance_geo.core.transfer.delta_frames import (
     BaseSlice,
     DataPiece,
     encode_frame,
 )
+
+from glance_geo.core.images import deltas
 from tests.support import agents
 from tests.support.agents import wait
 from tests.support.tiers import variants

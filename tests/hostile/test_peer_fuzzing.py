@@ -11,13 +11,13 @@ import contextlib
 import msgpack
 import pytest
 import webob
+from glance_geo.core.transfer.requests import ComparisonRequest
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import codec
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.core.transfer.requests import ComparisonRequest
 from glance_geo.operations.images import list_replicas
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement import home

@@ -8,10 +8,10 @@ import itertools
 import threading
 
 import pytest
-
-from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.core.transfer.requests import PositionedNames, SwarmInfo
+
+from glance_geo.core.interfaces.sources import Candidate
 from tests.support import agents
 from tests.support.agents import (
     IMAGE,

@@ -9,11 +9,11 @@ import time
 
 import pytest
 from geolab import uploads
+from glance_geo.core.transfer.provider import SourceRank
 
 from glance_geo.core import errors
 from glance_geo.core.replicas import fetch_order
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.core.transfer.token_bucket import BURST_SECONDS
 from glance_geo.operations import transfers

@@ -17,11 +17,12 @@ from unittest import mock
 import pytest
 from benchlib import inprocess
 from geolab import uploads
+from glance_geo.core.transfer.provider import SourceRank
+from glance_geo.replication.transfer.seeder import Seeder
 
 from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.transfer import concurrency
-from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.db.backends.sqlite import backend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
@@ -36,7 +37,6 @@ from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import anti_entropy, gc
 from glance_geo.replication.transfer import writer
-from glance_geo.replication.transfer.seeder import Seeder
 from glance_geo.store.chunks import chunkstore, compact, directory, packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.database import IndexDatabase

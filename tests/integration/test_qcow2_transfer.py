@@ -8,16 +8,16 @@ import zlib
 from unittest import mock
 
 import pytest
-
-from glance_geo.core import errors
-from glance_geo.core.images import compression, qcow2
 from glance_geo.core.transfer.delta_frames import FrameDecoder
 from glance_geo.core.transfer.encoding import EncodingMode
-from glance_geo.core.transfer.priority import Priority
-from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.core.transfer.requests import ComparisonRequest
 from glance_geo.replication.api.delta_indexer import DeltaIndexer
 from glance_geo.replication.transfer.writer import ChunkBatchWriter
+
+from glance_geo.core import errors
+from glance_geo.core.images import compression, qcow2
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.store.chunks.index import ChunkIndex
 from glance_geo.store.chunks.packs import PackReader, PackWriter
 from tests.faults import simulated_cloud

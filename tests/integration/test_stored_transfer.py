@@ -7,10 +7,10 @@ from unittest import mock
 import msgspec
 import pytest
 import zstandard
+from glance_geo.core.transfer.encoding import EncodingMode
 
 from glance_geo.core import errors
 from glance_geo.core.images import compression
-from glance_geo.core.transfer.encoding import EncodingMode
 from glance_geo.replication.rpc import framing, messages
 from tests.support import agents, packs
 from tests.support.agents import IMAGE, read, wait

@@ -7,13 +7,13 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from glance_geo.replication.transfer.download import Download
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.core.transfer import schedule
 from glance_geo.replication.rpc import messages
 from glance_geo.replication.transfer import writer
-from glance_geo.replication.transfer.download import Download
 from glance_geo.store.chunks.view import LocalChunkView
 from glance_geo.store.download import ImageReader
 from tests.support import agents

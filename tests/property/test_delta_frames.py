@@ -6,13 +6,6 @@ import random
 import zlib
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
-
-from glance_geo.core import errors
-from glance_geo.core.images import deltas, qcow2
-from glance_geo.core.images.manifest import SEGMENT_MAXIMUM
-from glance_geo.core.images.qcow2 import Layout, Span
 from glance_geo.core.transfer.delta_frames import (
     SLICE_BYTES,
     BaseSlice,
@@ -26,6 +19,13 @@ from glance_geo.core.transfer.delta_frames import (
     RunPiece,
     encode_frame,
 )
+from hypothesis import given
+from hypothesis import strategies as st
+
+from glance_geo.core import errors
+from glance_geo.core.images import deltas, qcow2
+from glance_geo.core.images.manifest import SEGMENT_MAXIMUM
+from glance_geo.core.images.qcow2 import Layout, Span
 from glance_geo.replication.rpc import framing
 from tests.support.qcow2_images import CLUSTER, compress, disk, update
 

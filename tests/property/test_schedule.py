@@ -8,16 +8,16 @@ import itertools
 import random
 
 import pytest
+from glance_geo.core.transfer.provider import SourceRank
+from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS
+from glance_geo.core.transfer.seeding_log import SeedingLog
 from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core import errors
 from glance_geo.core.transfer import bitmaps
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.core.transfer.provider import SourceRank
-from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS
 from glance_geo.core.transfer.schedule import Schedule
-from glance_geo.core.transfer.seeding_log import SeedingLog
 
 
 def schedule_of(*names, speed=None):

@@ -6,11 +6,11 @@ They lack some tasks of the production agent. New tests use ``tests/cloud``.
 
 import pytest
 from geolab import uploads
+from glance_geo.core.transfer.arrivals import DEFAULT_HEDGE_BUDGET
 
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.roles import Role
 from glance_geo.core.topology import Address, node_name
-from glance_geo.core.transfer.arrivals import DEFAULT_HEDGE_BUDGET
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.node_registry import BackendNodeRegistry, Heartbeat
 from glance_geo.db.records.record_store import RecordStore

@@ -10,19 +10,20 @@ import itertools
 import random
 from collections import Counter, deque
 
-from glance_geo.core import errors
-from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.transfer import bitmaps
 from glance_geo.core.transfer.concurrency import Connections
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.core.transfer.requests import SwarmInfo
-from glance_geo.core.transfer.schedule import Schedule
 from glance_geo.core.transfer.seeding_log import SeedingLog
 from glance_geo.replication.transfer.download import (
     Download,
     DownloadKey,
     Waiter,
 )
+
+from glance_geo.core import errors
+from glance_geo.core.interfaces.sources import Candidate
+from glance_geo.core.transfer import bitmaps
+from glance_geo.core.transfer.schedule import Schedule
 
 # Number of chunks in each table of the manifest.
 TABLE = 2000

@@ -6,8 +6,8 @@ import threading
 
 import pytest
 from geolab import uploads
-
 from glance_geo.core.transfer.encoding import EncodingMode
+
 from glance_geo.store.download import ImageReader
 from tests.support.agents import (
     IMAGE,

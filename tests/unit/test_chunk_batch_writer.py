@@ -4,10 +4,10 @@
 import queue
 
 import pytest
+from glance_geo.replication.transfer.writer import ChunkBatchWriter
 
 from glance_geo.core import errors
 from glance_geo.core.images.manifest import name_of
-from glance_geo.replication.transfer.writer import ChunkBatchWriter
 from tests.support import chunks
 
 store = chunks.store  # a fixture

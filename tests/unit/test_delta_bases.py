@@ -6,20 +6,20 @@ import random
 from unittest import mock
 
 import pytest
-
-from glance_geo.core import errors
-from glance_geo.core.images import similarity
-from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer.encoding import Encoding
-from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.replication.transfer.delta import (
     DeltaBaseFinder,
     DeltaBaseSelector,
     DeltaTarget,
 )
-from glance_geo.replication.transfer.manifest_index import create_table_cache
 from glance_geo.replication.transfer.seeder import Seeder
+
+from glance_geo.core import errors
+from glance_geo.core.images import similarity
+from glance_geo.core.interfaces.sources import Candidate
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.replication.transfer.manifest_index import create_table_cache
 from glance_geo.store.upload import upload
 from tests.support import chunks
 

@@ -6,14 +6,8 @@ import itertools
 import random
 
 import pytest
-
-from glance_geo.core.images.manifest import name_of
-from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.transfer import bitmaps
 from glance_geo.core.transfer.concurrency import MAX_REQUESTS
-from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.provider import SourceRank
-from glance_geo.core.transfer.schedule import Schedule
 from glance_geo.replication.transfer.download import (
     MAX_SWARM_REQUESTS,
     Dispatcher,
@@ -21,6 +15,12 @@ from glance_geo.replication.transfer.download import (
     DownloadKey,
     Waiter,
 )
+
+from glance_geo.core.images.manifest import name_of
+from glance_geo.core.interfaces.sources import Candidate
+from glance_geo.core.transfer import bitmaps
+from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer.schedule import Schedule
 
 CHUNKS = {
     name_of(data): data for data in map(str.encode, map(str, range(3000)))

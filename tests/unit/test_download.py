@@ -7,18 +7,18 @@ import random
 from types import SimpleNamespace
 
 import pytest
-
-from glance_geo.core import errors
-from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.transfer.concurrency import ConcurrencyControl
 from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.core.transfer.requests import DeltaOffer, SwarmInfo
-from glance_geo.core.transfer.schedule import Schedule
 from glance_geo.replication.transfer.download import (
     Download,
     DownloadKey,
     Waiter,
 )
+
+from glance_geo.core import errors
+from glance_geo.core.interfaces.sources import Candidate
+from glance_geo.core.transfer.schedule import Schedule
 from glance_geo.replication.transfer.sources import unavailable_error
 from tests.support.swarm_simulation import Label, Tables
 

@@ -2,7 +2,6 @@
 """The choice of the encoding for a chunk request."""
 
 import pytest
-
 from glance_geo.core.transfer.encoding import (
     Encoding,
     EncodingMode,
@@ -11,6 +10,7 @@ from glance_geo.core.transfer.encoding import (
     choose_encoding,
     reference_seconds,
 )
+
 from glance_geo.core.transfer.priority import Priority
 
 GIGABIT = 125e6

@@ -8,20 +8,20 @@ import io
 import random
 
 import pytest
+from glance_geo.core.transfer.arrivals import DEFAULT_HEDGE_BUDGET
+from glance_geo.core.transfer.provider import SourceRank
+from glance_geo.replication.transfer.download import Download
+from glance_geo.replication.transfer.seeder import Seeder
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import Candidate
-from glance_geo.core.transfer.arrivals import DEFAULT_HEDGE_BUDGET
-from glance_geo.core.transfer.provider import SourceRank
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.replication.replicas.inventory import ReplicaChanges
-from glance_geo.replication.transfer.download import Download
 from glance_geo.replication.transfer.fetcher import Fetcher, FetchSettings
 from glance_geo.replication.transfer.manifest_index import (
     ManifestIndex,
     ManifestTable,
 )
-from glance_geo.replication.transfer.seeder import Seeder
 from glance_geo.replication.transfer.throttle import Traffic
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.upload import upload

@@ -4,9 +4,9 @@
 import contextlib
 
 import pytest
+from glance_geo.core.transfer.requests import PositionedNames
 
 from glance_geo.core.transfer.rates import RateSchedule
-from glance_geo.core.transfer.requests import PositionedNames
 from glance_geo.replication.transfer.throttle import Traffic
 
 

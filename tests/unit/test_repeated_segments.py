@@ -6,14 +6,14 @@ segment, so each distinct segment must be read only once.
 import struct
 
 import pytest
+from glance_geo.replication.api.delta_indexer import DeltaIndexer
+from glance_geo.replication.transfer.seeder import Seeder
 
 from glance_geo.core import errors
 from glance_geo.core.images import compression
 from glance_geo.core.images.manifest import name_of, parse_root
-from glance_geo.replication.api.delta_indexer import DeltaIndexer
 from glance_geo.replication.transfer import delta
 from glance_geo.replication.transfer.local_image import LocalImage
-from glance_geo.replication.transfer.seeder import Seeder
 from glance_geo.store.chunks.view import LocalChunkView
 from tests.support import chunks
 from tests.support.chunks import IMAGE

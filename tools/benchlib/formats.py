@@ -30,7 +30,7 @@ from benchlib import (
     wanimages,
     wansites,
 )
-from glance_geo.core.transfer.encoding import EncodingMode
+from glance_geo.core.transfer.blocks import EncodingMode
 
 _DESCRIPTION = """\
 Upload an image and its updated version to one site as raw, qcow2 and

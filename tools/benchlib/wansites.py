@@ -23,11 +23,7 @@ from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.db import api
 from glance_geo.replication.rpc.local_client import LocalAgent
-from glance_geo.replication.runtime.runtime import Runtime
-from glance_geo.replication.transfer.manifest_index import (
-    ManifestIndex,
-    create_table_cache,
-)
+from glance_geo.replication.transfer.manifest_index import ManifestIndex
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader
 from glance_geo.store.upload import upload
@@ -129,13 +125,11 @@ class _Node:
     ) -> int:
         """Return the stored size of the chunks in (start, length) ranges."""
         view = self.store.view([image], bytes.fromhex(manifest))
-        tables = ManifestIndex(
-            lambda: view, create_table_cache(Runtime.system())
-        )
+        index = ManifestIndex(bytes.fromhex(manifest), view.read)
         names = {
             name
             for start, length in ranges
-            for _, _, name in tables.window(start, start + length)
+            for _, name in index.chunks_between(start, start + length)
         }
         return sum(place.stored for place in view.locate(names).values())
 

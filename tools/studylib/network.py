@@ -18,7 +18,7 @@ from benchlib import inprocess
 
 from glance_geo.core.topology import Address, NodeName, node_name
 from glance_geo.replication.rpc import framing
-from glance_geo.replication.rpc.messages import FrameStream, PeerRoute
+from glance_geo.replication.rpc.messages import BLOCK, FrameStream, PeerRoute
 from glance_geo.replication.rpc.transport import RawResponse
 from studylib import overhead
 from studylib.clock import Clock
@@ -185,8 +185,7 @@ class SimulatedTransport:
         pieces = list(response.pieces)
         yield response._replace(pieces=iter(pieces))
         reader = framing.FrameReader(pieces, framing.RECORD_MAXIMUM)
-        reader.accepts_stored = True
-        if next(iter(reader), None) is not None:
+        if route is BLOCK or next(iter(reader), None) is not None:
             self._network.came(_node_at(self._here)[0], _node_at(host)[0])
 
     def close(self) -> None:

@@ -4,8 +4,7 @@
 - ``chunker``: splits image data into chunks and holes
 - ``manifest``: lists the chunks of an image
 - ``compression``: compresses chunks for storage, and verifies them
-- ``deltas``: encodes a chunk as its difference from similar chunks
-- ``similarity``: estimates how much data two images share
+- ``similarity``: estimates which data of two images is similar
 - ``qcow2``: finds, inflates and reproduces compressed qcow2 clusters
 - ``location``: the signed location URIs in an image's metadata
 - ``image_info``: the facts about an image's data in its record

@@ -3,10 +3,9 @@
 read.
 """
 
-import dataclasses
 import threading
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import zstandard
 
@@ -26,20 +25,16 @@ _Stored = TypeVar('_Stored', bound=Data)
 _local = threading.local()
 
 
-@dataclasses.dataclass(slots=True)
-class StoredChunk:
+class StoredChunk(NamedTuple):
     """A chunk in the form in which a chunk store keeps it.
 
     :ivar stored: the data, encoded with ``codec``
-    :ivar raw: uncompressed size in bytes, which is also the object's length
+    :ivar raw: uncompressed size in bytes
     """
 
     codec: int
     stored: bytes
     raw: int
-
-    def __len__(self) -> int:
-        return self.raw
 
     def unpack(self, name: bytes) -> bytes:
         """Return the chunk's data, verified against the hash ``name``.
@@ -47,10 +42,6 @@ class StoredChunk:
         :raises ChunkCorrupt: the data is malformed or has another hash
         """
         return unpack(name, self.codec, self.stored, self.raw)
-
-
-Payload = bytes | StoredChunk
-"""A chunk as a provider delivers it: its data, or its stored form."""
 
 
 def _compressor() -> zstandard.ZstdCompressor:

@@ -207,6 +207,11 @@ class ManifestBuilder:
         )
 
 
+def has_root_length(length: int) -> bool:
+    """Return False if data of a length in bytes cannot be a manifest root."""
+    return length % _ROOT_ENTRY.size == _ROOT_HEAD.size
+
+
 def is_root(data: Data) -> bool:
     """Return True if data has the header and the length of a manifest root."""
     if data[:4] != _ROOT_MAGIC or len(data) < _ROOT_HEAD.size:

@@ -1,19 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Estimates how much data two images share, without comparing all of it.
+"""Estimates which data of two images is similar, without comparing all of it.
 
 A MinHash sketch of the chunk names (Broder, 1997) needs only the manifests.
-Compressed images share no chunks, so they are compared by random samples of
-their inflated data instead.
+After an update, most new chunks are old chunks with a few bytes changed, and
+compressed images share no chunks at all. Such data is compared by its
+*fingerprint*: a sample of the hashes of small, content-defined pieces.
 """
 
+import collections
 import heapq
 import math
 import random
+import zlib
 from array import array
-from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Generic, NamedTuple, TypeVar
 
-from glance_geo.core.images import deltas, qcow2
+import pyfastcdc
+
+from glance_geo.core.images import chunker, qcow2
+from glance_geo.core.images.chunker import Data
 from glance_geo.core.images.manifest import NAME_BYTES
 from glance_geo.core.images.qcow2 import Span
 
@@ -24,6 +30,60 @@ MIN_SHARED_FRACTION = 0.1
 _OVERLAP = 16
 _NAMES = 256
 _LAST = b'\xff' * NAME_BYTES
+# A fingerprint has the hash of one in _SAMPLING pieces of about _PIECE bytes.
+_PIECE, _SAMPLING = 256, 4
+_CUTTER = pyfastcdc.FastCDC(_PIECE, min_size=_PIECE // 4, max_size=_PIECE * 4)
+# The best matches to return for data of the size of a chunk.
+_MATCHES = 3
+_KEY_BITS = 32
+
+Key = TypeVar('Key')
+
+
+def fingerprint(data: Data) -> set[int]:
+    """Return the sampled 32-bit hashes of the pieces of some data."""
+    hashes = {zlib.crc32(piece.data) for piece in _CUTTER.cut_buf(data)}
+    return {value // _SAMPLING for value in hashes if not value % _SAMPLING}
+
+
+class SimilarityIndex(Generic[Key]):
+    """Finds the indexed data that is most similar to other data.
+
+    :param size: the total size in bytes of the data to index. The index takes
+        up to 3 % of that.
+    """
+
+    def __init__(self, size: int = 0) -> None:
+        self._keys: list[Key] = []
+        # A hash table whose slots contain a piece's hash and the number of its
+        # key. Colliding pieces are dropped.
+        hashes = size // (_PIECE * _SAMPLING)
+        self._slots = array('Q', [0]) * (2 << hashes.bit_length())
+
+    def add(self, key: Key, data: Data) -> None:
+        """Index some data under a key, which ``find`` returns."""
+        self._keys.append(key)
+        for value in fingerprint(data):
+            # Thousands of chunks can contain the same piece, and one entry is
+            # enough.
+            if not self._slots[slot := value % len(self._slots)]:
+                self._slots[slot] = value << _KEY_BITS | len(self._keys)
+
+    def find(self, data: bytes) -> Iterator[dict[Key, int]]:
+        """Yield the best matches for each 32 KiB of some data, as the number
+        of shared pieces by key.
+        """
+        for start in range(0, len(data) if self._keys else 0, chunker.AVERAGE):
+            matches = collections.Counter(
+                entry % (1 << _KEY_BITS)
+                for value in fingerprint(data[start : start + chunker.AVERAGE])
+                if (entry := self._slots[value % len(self._slots)])
+                and entry >> _KEY_BITS == value
+            )
+            yield {
+                self._keys[number - 1]: count
+                for number, count in matches.most_common(_MATCHES)
+            }
 
 
 class Sketch(NamedTuple):
@@ -88,8 +148,7 @@ class ContentSample:
 
     def __init__(self, slices: Iterable[bytes], fraction: float):
         self._hashes = array(
-            'I',
-            {value for data in slices for value in deltas.fingerprint(data)},
+            'I', {value for data in slices for value in fingerprint(data)}
         )
         self._fraction = fraction
 

@@ -79,6 +79,14 @@ class ChunkSession(Protocol):
         """
 
 
+class ChunkPlace(Protocol):
+    """The index entry of a stored chunk."""
+
+    @property
+    def stored(self) -> int:
+        """The size of the chunk on disk, in bytes."""
+
+
 class ChunkView(Protocol):
     """Read access to the chunks of one image in the local chunk store."""
 
@@ -99,6 +107,17 @@ class ChunkView(Protocol):
     def load_stored(self, names: Sequence[bytes]) -> dict[bytes, StoredChunk]:
         """Read and verify several chunks; return the stored form of the intact
         ones by name.
+        """
+
+    def locate(self, names: Iterable[bytes]) -> Mapping[bytes, ChunkPlace]:
+        """Look up chunks in the index; omit those that are not stored."""
+
+    def load_unverified(
+        self, locations: Mapping[bytes, Any]
+    ) -> dict[bytes, StoredChunk]:
+        """Read chunks for a node that verifies them; omit unreadable ones.
+
+        :param locations: entries of the result of ``locate``
         """
 
     def read(self, name: bytes) -> bytes:
@@ -441,3 +460,9 @@ class ChunkMaintenance(Protocol):
 
 class LocalChunks(ChunkWriter, ChunkCounts, ChunkMaintenance, Protocol):
     """All operations that the agent performs on the node's chunk store."""
+
+    @property
+    def cache_directory(self) -> str | None:
+        """A directory on the store's disk for the cache of encoded blocks, or
+        None if the node has no chunk store.
+        """

@@ -3,103 +3,10 @@
 
 from __future__ import annotations
 
-import abc
-import itertools
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple, Protocol
 
-from glance_geo.core.images.compression import Payload
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.core.transfer.provider import SourceRank
-from glance_geo.core.transfer.requests import (
-    Comparison,
-    ComparisonRequest,
-    FirstRequest,
-)
-
-Item = TypeVar('Item')
-
-
-class Batches(abc.ABC, Generic[Item]):
-    """An iterable whose items arrive in groups.
-
-    A consumer that uses ``batches_of`` takes its locks once for each group.
-    """
-
-    @abc.abstractmethod
-    def batches(self) -> Iterator[Sequence[Item]]:
-        """Yield the items, grouping those that have already arrived."""
-
-    def __iter__(self) -> Iterator[Item]:
-        """Yield the items one at a time."""
-        return itertools.chain.from_iterable(self.batches())
-
-
-def batches_of(items: Iterable[Item]) -> Iterator[Sequence[Item]]:
-    """Yield the groups of ``Batches``, or else each item as its own group."""
-    if isinstance(items, Batches):
-        return items.batches()
-    return ([item] for item in items)
-
-
-class ChunkProvider(Protocol):
-    """Another node, as a source of image chunks."""
-
-    @property
-    def label(self) -> str:
-        """The name of the provider in error messages, such as ``site
-        paris``.
-        """
-
-    def chunks(
-        self,
-        image: str,
-        manifest: bytes,
-        names: Sequence[bytes],
-        priority: Priority = ...,
-    ) -> AbstractContextManager[Iterable[Payload]]:
-        """Request chunks of an image, and return a context manager that yields
-        their contents in the order of ``names``.
-
-        A chunk that the provider does not send is represented by b''. The
-        iterable may be ``Batches``. It may have the attributes ``received``,
-        the number of bytes received over the network so far, and ``encoding``,
-        an ``EncodingName``.
-
-        :param names: content hashes of the chunks; may be a
-            ``core.transfer.requests.PositionedNames``
-        :param priority: priority of the request
-        :raises Unreachable, PeerRefused, PeerMisbehaved: the request failed
-        """
-
-    def compare(self, request: ComparisonRequest) -> Comparison:
-        """Ask which images are useful as delta bases for an image."""
-
-    def first_request(
-        self, request: FirstRequest
-    ) -> AbstractContextManager[Iterable[bytes]]:
-        """Request a manifest and the first chunks of a read in one round trip.
-
-        :param request: identifies the image and the byte range to read
-        :returns: a context manager that yields the manifest's root (its
-            top-level list), the segment (sublist of chunks) that covers the
-            start of the range, and the first chunks. An empty item means that
-            the provider lacks it.
-        """
-
-
-class Candidate(NamedTuple):
-    """A node from which an image may be downloaded.
-
-    :ivar node: name of the node
-    :ivar rank: whether the source is a node of this site, has a complete
-        replica or has a partial one; None if that is unknown
-    """
-
-    node: str
-    provider: ChunkProvider
-    rank: SourceRank | None
 
 
 class ReadPosition(NamedTuple):

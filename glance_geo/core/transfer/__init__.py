@@ -1,19 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Algorithms that schedule the download of an image's chunks from other nodes.
+"""The algorithms of image data transfers between nodes.
 
-The modules perform no I/O, and callers pass in the current time. A provider is
-a node from which chunks can be downloaded.
+The modules perform no I/O, and callers pass in the current time.
 
-- ``schedule``: which chunks to request from which provider next
-- ``demand``: the chunks that readers and background transfers still need
-- ``provider``: what is known about each provider of an image
-- ``arrivals``: which requests are late, and the budget for repeating them
-- ``concurrency``: request size and number of connections per provider
-- ``encoding``: whether chunks are sent as stored, recompressed or as deltas
-- ``delta_frames``: encodes and decodes chunks as deltas against other images
-- ``seeding_log``: the sender's record of which node received which chunks
-- ``requests``: chunk requests, and the information in their responses
-- ``bitmaps``: compact sets of chunk positions in a manifest
+- ``blocks``: the unit of transfer, and its numbering
+- ``schedule``: which block to request from which source next
+- ``swarm``: a sender's record of which node has received which block
+- ``encoded_blocks``: compresses a block, as a delta if there is a base
 - ``token_bucket``: sharing bandwidth limits between transfers
 - ``rates``: bandwidth limits that depend on the time of day
 - ``priority``: the priority classes of transfers

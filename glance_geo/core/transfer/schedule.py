@@ -1,513 +1,672 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Decide which chunks of an image to request from which provider next.
+"""Decides which block a node requests next, and from which source.
 
-Each connection asks the schedule for work when it becomes free. A fast
-provider therefore delivers more, and no replanning is needed when a provider
-slows down or disappears. The chunks that readers wait for are requested first
-and in order, then those for background transfers. If several nodes fetch an
-image at once, each starts at a different position and they exchange chunks, so
-that a complete replica sends each chunk about once.
+Callers register *demands* for chunks. A free connection takes the next wanted
+block that its source has: ranges first, then sequential readers, then
+background work. A chunk that is being requested is not requested again,
+unless that request is overdue. A demand fails when every source has failed or
+lacks one of its chunks. See decision 0021.
 
-Times are in seconds and are passed in by the caller.
+Times are monotonic seconds, and are passed in. Nothing here is thread-safe.
 """
 
-import functools
+import collections
+import dataclasses
+import enum
+import itertools
 import math
-import operator
-import random
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
 
-from glance_geo.core.transfer.arrivals import (
-    DEFAULT_HEDGE_BUDGET,
-    Arrivals,
-    HedgeBudget,
-    find_overdue_chunks,
-)
-from glance_geo.core.transfer.bitmaps import (
-    PART_SIZE,
-    ChunkBitmaps,
-    add,
-    count,
-    first_positions,
-    last_positions,
-    remove,
-)
-from glance_geo.core.transfer.demand import ChunkDemand
-from glance_geo.core.transfer.provider import Provider, Providers, SourceRank
-from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS, ChunkRequest
+from glance_geo.core import errors
+from glance_geo.core.transfer import blocks
+from glance_geo.core.transfer.priority import Priority
 
-# Chunks are also requested from another provider if they would take longer
-# than _LATE_SECONDS plus _LATE times the estimate for all other chunks.
-_LATE_SECONDS = 5.0
-_LATE = 3.0
-# In a swarm, a request to a complete replica lists this many times more chunks
-# than it needs. The provider picks those that it has not sent to any node yet.
-_OFFERED = 4
-_JITTER = 0.3
-# Smaller requests would spend most of their time waiting for the first byte.
-_MIN_REQUEST_CHUNKS = 8
-# Minimum intervals for polling a swarm member for new chunks, and for
-# requesting fewer than _MANY chunks. Each request costs some milliseconds at
-# both ends.
-_POLL_SECONDS = 1.0
-_BATCH_SECONDS = 0.4
-_MANY = 16
-# The read-ahead window, in seconds and in chunks. If other nodes read the same
-# image, it must be large enough for each to start at a different position.
-_READ_AHEAD_SECONDS = 10.0
-_READ_AHEAD_MIN = 512
-_READ_AHEAD_MIN_SHARED = 1024
-_READ_AHEAD_MAX = 8192
+# The requests that fill the link to one node, and the further connections for
+# requests whose latency matters.
+_MIN_WINDOW, _MAX_WINDOW, _URGENT_CONNECTIONS = 2, 7, 2
+# The window grows while requests take less than the first time, and shrinks
+# while they take more than the second.
+_SHORT_SECONDS, _LONG_SECONDS = 1.0, 2.0
+# Limits on the unfinished requests of a node. Each holds a thread and a block.
+_MAX_REQUESTS = {Priority.BOOT: 52, Priority.READ: 44}
+_MAX_BACKGROUND_REQUESTS = 32
+_MAX_REQUESTS_PER_SOURCE = 16
+_MIN_RESPONSE_BYTES = 64 * 1024
+# The complete replicas from which one block may be requested.
+_PARALLEL_SOURCES = 4
+_STALL_SECONDS = 2.0
+# A request is late once another source could have served it this many times.
+_LATE_FACTOR, _LATE_SECONDS = 3, 0.5
+# A range of at most this many chunks does not wait long for its whole block.
+_SMALL_RANGE_CHUNKS = 16
+_BACKOFF_SECONDS, _MAX_BACKOFF_SECONDS = 0.5, 60.0
+_POLL_SECONDS = 0.5
+
+Names = set[bytes]
+
+
+class SourceRank(enum.IntEnum):
+    """How likely a node is to serve an image well; lowest is best."""
+
+    SAME_SITE = 1
+    """A node of this site. Other sites are asked only for what it lacks."""
+    COMPLETE = 2
+    """A reachable node that should have the image, or a whole shard of it."""
+
+
+@dataclasses.dataclass
+class Link:
+    """What the requests to one node have shown, for all images.
+
+    :ivar window: the number of concurrent requests
+    :ivar seconds: the duration of a recent slow request
+    :ivar max_bytes: the size of the next response. It shrinks after a
+        failure, so that a link that breaks often still makes progress.
+    """
+
+    window: int = 3
+    seconds: float = 2.0
+    max_bytes: int = blocks.MAX_RESPONSE_BYTES
+
+    def record_success(self, seconds: float, filled_window: bool) -> None:
+        """Adapt the window, so that about a second of data is in flight."""
+        self.seconds = max(seconds, 0.8 * self.seconds)
+        self.max_bytes = min(blocks.MAX_RESPONSE_BYTES, 2 * self.max_bytes)
+        if seconds > _LONG_SECONDS:
+            self.window = max(_MIN_WINDOW, self.window - 1)
+        elif seconds < _SHORT_SECONDS and filled_window:
+            self.window = min(_MAX_WINDOW, self.window + 1)
+
+
+@dataclasses.dataclass(eq=False)
+class Source:
+    """A node from which one image may be downloaded.
+
+    :ivar rank: None if the node is down, or is not known to have the image
+    :ivar may_relay: the node can fetch the data from sites that this node
+        cannot reach
+    :ivar is_member: the node downloads the image at the same time
+    :ivar blocks: the blocks that it has announced; None if it has to be asked
+    :ivar referred: when the node first reported that it had sent a block to
+        another member of the swarm, by block
+    :ivar is_proven: its latest request delivered data
+    """
+
+    node: str
+    rank: SourceRank | None = None
+    may_relay: bool = False
+    is_member: bool = False
+    blocks: set[int] | None = None
+    referred: dict[int, float] = dataclasses.field(default_factory=dict)
+    is_proven: bool = False
+    failures: int = 0
+    retry_at: float = -math.inf
+    poll_at: float = -math.inf
+
+    def may_have(self, number: int) -> bool:
+        """Return True if a block is worth a request to this source."""
+        is_near = self.rank is SourceRank.SAME_SITE
+        return is_near or self.blocks is None or number in self.blocks
+
+    def back_off(self, now: float) -> None:
+        """Prefer other sources, for a time that doubles with each failure."""
+        delay = _BACKOFF_SECONDS * 2 ** min(self.failures, 16)
+        self.retry_at = now + min(delay, _MAX_BACKOFF_SECONDS)
+        self.failures += 1
+        self.is_proven = False
+
+
+@dataclasses.dataclass(eq=False)
+class Download:
+    """The sources of one image, which all its demands share.
+
+    :ivar scope: downloads with the same scope can use each other's chunks
+    :ivar sources: by node name, nearest first
+    :ivar received: the blocks that this node announces to the swarm
+    """
+
+    key: Hashable
+    scope: Hashable
+    sources: dict[str, Source] = dataclasses.field(default_factory=dict)
+    received: set[int] = dataclasses.field(default_factory=set)
+    served_at: float = -math.inf
+
+    def set_sources(
+        self, sources: Iterable[tuple[str, SourceRank | None, bool]]
+    ) -> None:
+        """Replace the sources, given as (node, rank, may relay)."""
+        known, self.sources = self.sources, {}
+        for node, rank, may_relay in sources:
+            source = self.sources[node] = known.get(node) or Source(node)
+            source.rank, source.may_relay = rank, may_relay
+
+
+@dataclasses.dataclass(eq=False)
+class Demand:
+    """Chunks that one caller needs.
+
+    :ivar wanted: the missing chunks by block, in the order of their use
+    :ivar awaited: the demand ends when these have arrived. Read-ahead awaits
+        nothing, and ends at ``expires_at``.
+    :ivar is_urgent: the request is small, and a client waits for it
+    :ivar needs_store: the demand fails if chunks cannot be stored
+    :ivar error: the local failure that ended the demand, if any
+    :ivar relays: through how many core sites the data may pass
+    :ivar on_end: called when the demand has ended, for whatever reason
+    :ivar unobtainable: if the demand failed, the chunks that it could not get
+    :ivar causes: by node, why a source has not delivered: its error since the
+        download last made progress, or None if it lacks some chunks
+    :ivar lacking: the chunks that a source lacks, by block and node
+    """
+
+    download: Download
+    priority: Priority
+    wanted: dict[int, Names]
+    awaited: Names = dataclasses.field(default_factory=set)
+    is_urgent: bool = False
+    needs_store: bool = False
+    relays: int = 0
+    error: Exception | None = None
+    expires_at: float = math.inf
+    on_end: Callable[[], object] = lambda: None
+    unobtainable: Names = dataclasses.field(default_factory=set)
+    causes: dict[str, Exception | None] = dataclasses.field(
+        default_factory=dict
+    )
+    lacking: dict[int, dict[str, Names]] = dataclasses.field(
+        default_factory=dict
+    )
+
+    def obtainable(self, number: int, source: Source) -> Names:
+        """Return the wanted chunks of a block that a source may deliver."""
+        if self.causes.get(source.node):
+            return set()
+        lacking = self.lacking.get(number, {}).get(source.node)
+        return (
+            self.wanted[number] - lacking if lacking else self.wanted[number]
+        )
+
+
+@dataclasses.dataclass(eq=False)
+class Request:
+    """One request for chunks of a block. Without names, it only asks a member
+    of the swarm which blocks it has.
+
+    :ivar is_direct: the source must not refer this node to the swarm
+    :ivar active_at: when the source last showed progress
+    :ivar is_sent: False while the request waits for the bandwidth limit
+    :ivar is_open: False once the response has arrived, and is being stored
+    :ivar is_cancelled: the chunks are no longer needed from this request
+    """
+
+    download: Download
+    source: Source
+    number: int
+    names: Names
+    priority: Priority
+    started_at: float
+    active_at: float
+    is_urgent: bool = False
+    is_direct: bool = True
+    relays: int = 0
+    filled_window: bool = False
+    is_sent: bool = False
+    is_open: bool = True
+    is_cancelled: bool = False
 
 
 class Schedule:
-    """Decides which chunks of an image to request from which source.
+    """The demands and the unfinished requests of all downloads of a node."""
 
-    :param rng: random generator, seeded differently on each node so that nodes
-        start at different positions in the image
-    :param hedge_budget: the fraction of the chunks that may be requested
-        twice because they are late; 0 disables hedged requests
-    :ivar demand: the chunks that still have to be downloaded
-    :ivar providers: the sources from which they can be requested
-    """
+    def __init__(self) -> None:
+        self.demands: list[Demand] = []
+        self.requests: list[Request] = []
+        self.links: dict[str, Link] = collections.defaultdict(Link)
 
-    def __init__(
-        self, rng: random.Random, hedge_budget: float = DEFAULT_HEDGE_BUDGET
-    ):
-        self._rng = rng
-        self.demand = ChunkDemand()
-        self.providers = Providers()
-        self._budget = HedgeBudget(hedge_budget)
-        self._requests: dict[ChunkRequest, None] = {}
-        self._in_flight: ChunkBitmaps = {}
-        self._speed = 0.0
+    # -- events -----------------------------------------------------------
+    def end(self, demand: Demand) -> None:
+        """Remove a demand. Idempotent."""
+        if demand in self.demands:
+            self.demands.remove(demand)
+            demand.on_end()
 
-    def read_ahead_size(self) -> int:
-        """Return the number of chunks to download ahead of a reader's
-        position.
+    def record_response(
+        self, request: Request, lacking: Names, has_data: bool, now: float
+    ) -> None:
+        """Free the connection of a request, whose chunks remain claimed.
+
+        :param lacking: the requested chunks that the source does not have
         """
-        minimum = (
-            _READ_AHEAD_MIN_SHARED
-            if self.providers.shared
-            else _READ_AHEAD_MIN
+        request.is_open = False
+        source, number = request.source, request.number
+        if has_data and not request.is_urgent and blocks.is_data(number):
+            self.links[source.node].record_success(
+                now - request.started_at, request.filled_window
+            )
+        for demand in self.demands_of(request.download) if lacking else ():
+            if number in demand.wanted:
+                by_node = demand.lacking.setdefault(number, {})
+                by_node[source.node] = lacking | by_node.get(
+                    source.node, set()
+                )
+                demand.causes.setdefault(source.node, None)
+        if lacking and source.is_member and number in (source.blocks or ()):
+            # The swarm cannot complete this block, so do not wait for it.
+            for other in request.download.sources.values():
+                if number in other.referred:
+                    other.referred[number] = -math.inf
+
+    def record_swarm(
+        self,
+        request: Request,
+        announced: Collection[int] | None,
+        referred: Collection[int],
+        members: Collection[str],
+        now: float,
+    ) -> None:
+        """Apply a source's report of its own blocks, of the blocks that it has
+        sent to others, and of the nodes that download from it.
+        """
+        source, sources = request.source, request.download.sources
+        # Only wanted blocks are kept, so a peer cannot fill the memory.
+        demands = self.demands_of(request.download)
+        wanted = {number for demand in demands for number in demand.wanted}
+        for number in {*(announced or ())} - (source.blocks or set()):
+            for demand in demands:
+                demand.lacking.get(number, {}).pop(source.node, None)
+        source.blocks = (
+            None
+            if announced is None
+            else wanted & {*announced, *(source.blocks or ())}
         )
-        # Use the peak speed: few connections are busy while one stalls the
-        # reader.
-        self._speed = max(
-            self._speed,
-            sum(
-                self.providers[request.provider].speed
-                for request in self._requests
+        source.referred = {
+            number: source.referred.get(number, now)
+            for number in wanted & {*referred, *source.referred}
+        }
+        for node in sources.keys() & members:
+            if not sources[node].is_member:
+                sources[node].is_member, sources[node].blocks = True, set()
+
+    def record_chunks(
+        self, download: Download, names: Names, is_stored: bool
+    ) -> None:
+        """Record that chunks have arrived, and end the satisfied demands.
+
+        :param is_stored: False if only this download can read the chunks
+        """
+        for demand in list(self.demands):
+            if demand.download is download or (
+                is_stored and demand.download.scope == download.scope
+            ):
+                self._remove_wanted(demand, names)
+                if demand.awaited and demand.awaited <= names:
+                    self.end(demand)
+                demand.awaited -= names
+
+    def finish(
+        self,
+        request: Request,
+        delivered: Names,
+        error: Exception | None,
+        now: float,
+    ) -> None:
+        """End a request, after ``record_chunks`` for the delivered chunks."""
+        self.requests.remove(request)
+        source, demands = request.source, self.demands_of(request.download)
+        if error is not None:
+            self._record_failure(source, demands, error, now)
+        elif not request.is_open:
+            source.failures, source.retry_at = 0, -math.inf
+        if delivered:
+            source.is_proven = True
+            for demand in demands:
+                demand.causes = dict.fromkeys(demand.causes)
+            if delivered >= request.names and not request.is_urgent:
+                request.download.received.add(request.number)
+
+    def _record_failure(
+        self,
+        source: Source,
+        demands: Sequence[Demand],
+        error: Exception,
+        now: float,
+    ) -> None:
+        # A source that sent a corrupt chunk quarantines it, and may then still
+        # be the only source of the block's other chunks.
+        if source.failures or not isinstance(error, errors.ChunkCorrupt):
+            for demand in demands:
+                demand.causes[source.node] = error
+        if source.retry_at <= now:  # Concurrent requests fail together.
+            source.back_off(now)
+        link = self.links[source.node]
+        link.max_bytes = max(_MIN_RESPONSE_BYTES, link.max_bytes // 2)
+
+    def demands_of(self, download: Download) -> list[Demand]:
+        """Return the demands of one download."""
+        return [d for d in self.demands if d.download is download]
+
+    @staticmethod
+    def _remove_wanted(demand: Demand, names: Names) -> None:
+        for number, wanted in list(demand.wanted.items()):
+            if not wanted.isdisjoint(names):
+                wanted -= names
+                if not wanted:
+                    del demand.wanted[number]
+                    demand.lacking.pop(number, None)
+
+    # -- decisions --------------------------------------------------------
+    def start_requests(self, now: float) -> list[Request]:
+        """Return the requests that may start now, and count them as open."""
+        for demand in [d for d in self.demands if d.expires_at <= now]:
+            self.end(demand)
+        for request in self.requests:
+            request.is_cancelled |= bool(request.names) and all(
+                request.names.isdisjoint(demand.wanted.get(request.number, ()))
+                for demand in self.demands_of(request.download)
+            )
+        count = len(self.requests)
+        while started := self._next_request(now) or self._next_poll(now):
+            self.requests.append(started)
+        return self.requests[count:]
+
+    def _next_request(self, now: float) -> Request | None:
+        # Downloads of the same priority take turns.
+        demands = sorted(
+            self.demands,
+            key=lambda d: (
+                d.priority,
+                not d.is_urgent,
+                d.download.served_at,
+                not d.awaited,
             ),
         )
-        return int(
-            min(
-                _READ_AHEAD_MAX,
-                max(minimum, self._speed * _READ_AHEAD_SECONDS),
-            )
-        )
+        # A late block is requested again only if a reader waits for it, or if
+        # a connection has nothing else to do (BitTorrent's endgame).
+        for is_endgame in (False, True):
+            for demand in demands:
+                is_blocking = (
+                    demand.awaited and demand.priority <= Priority.READ
+                )
+                if demand in self.demands and not (is_endgame and is_blocking):
+                    may_repeat = is_endgame or bool(is_blocking)
+                    if request := self._next_for(demand, may_repeat, now):
+                        return request
+        return None
 
-    def unobtainable_chunks(self, now: float) -> ChunkBitmaps:
-        """Return the needed chunks that are not in flight and that no provider
-        has.
-        """
-        unobtainable: ChunkBitmaps = {}
-        for part, mask in self.demand.all().items():
-            mask &= ~self._in_flight.get(part, 0)
-            for provider in self.providers:
-                if mask and not provider.failed:
-                    mask &= ~provider.expected_chunks(part, now)
-            add(unobtainable, part, mask)
-        return unobtainable
-
-    # -- requests ---------------------------------------------------------
-    def count_requests(self, name: str | None = None) -> int:
-        """Return the number of requests in flight to one provider, or to all
-        if None.
-        """
-        return sum(
-            name in (None, request.provider) for request in self._requests
-        )
-
-    def detect_stalls(self, now: float) -> None:
-        """Mark the providers whose requests have stalled as unresponsive.
-
-        ``next_request`` does the same, so this is needed only while the caller
-        may open no request.
-        """
-        if self._budget.allows_hedging:
-            self._detect_stalls(self._requests, now)
-
-    def next_request(
-        self, name: str, limit: int, now: float
-    ) -> ChunkRequest | None:
-        """Create the next chunk request for a provider, and register it as in
-        flight.
-
-        :param name: name of the provider
-        :param limit: target number of chunks, which is varied at random by 30%
-        :returns: None if there is nothing to request from the provider now
-        """
-        # Without hedging, no request is ever considered late.
-        hedgeable = self._requests if self._budget.allows_hedging else ()
-        self._detect_stalls(hedgeable, now)
-        provider = self.providers[name]
-        if now < provider.retry_at or provider.unresponsive:
-            return None
-        if provider.rank is SourceRank.PARTIAL:
-            limit = max(limit, _MANY)
-        # Without jitter, all connections to a provider would finish together
-        # and leave the link idle until their next requests.
-        limit = round(limit * self._rng.uniform(1 - _JITTER, 1 + _JITTER))
-        offered = limit
-        if self.providers.shared and provider.rank is SourceRank.COMPLETE:
-            offered = min(_OFFERED * limit, MAX_REQUEST_CHUNKS)
-        excluded_nodes = {
-            other.name for other in self.providers if not other.is_responsive
+    def _next_for(
+        self, demand: Demand, may_repeat: bool, now: float
+    ) -> Request | None:
+        """Return the demand's first block that a free source can deliver."""
+        choice = _SourceChoice(demand, self._stalled_nodes(now), now)
+        is_free = {
+            source.node: self._is_free(source, demand, choice.has_swarm)
+            for source in choice.likely
         }
-        arrivals = Arrivals(self.providers, hedgeable, provider, now)
-        stragglers = arrivals.replaceable_requests()
-        in_flight = self._in_flight_except(stragglers)
-        for reader, needed in self.demand.in_order():
-            unrequested = {
-                part: mask & ~in_flight.get(part, 0)
-                for part, mask in needed.items()
-            }
-            portion = max(
-                round(provider.speed), self._fair_request_size(unrequested)
-            )
-            positions = self._pick(
-                provider,
-                unrequested,
-                arrivals.requestable_chunks,
-                reader is None,
-                min(offered, portion),
-            )
-            if positions:
-                if reader is not None:
-                    self.demand.rotate_reader(reader)
-                break
-        else:
-            positions = self._hedge(arrivals, limit) or self._bypass_members(
-                arrivals, provider, limit, excluded_nodes, now
-            )
-        if not self._is_worth_requesting(provider, positions, now):
+        if is_free and not any(is_free.values()):
             return None
-        provider.requested_at = now
-        for other in stragglers:
-            other.is_replaced |= any(
-                mask & other.remaining.get(part, 0)
-                for part, mask in positions.items()
-            )
-        for part, mask in positions.items():
-            add(self._in_flight, part, mask)
-            excluded_nodes.update(
-                other.name
-                for other in self.providers
-                if other.lacks(part, mask)
-            )
-        request = ChunkRequest(
-            name,
-            positions,
-            limit,
-            frozenset(excluded_nodes),
-            now,
-            now,
-            dict(positions),
-            self.demand.priority,
-        )
-        self._requests[request] = None
-        return request
-
-    def _in_flight_except(
-        self, ignored: Collection[ChunkRequest]
-    ) -> ChunkBitmaps:
-        """Return the chunks in flight, ignoring the given requests."""
-        if not ignored:
-            return self._in_flight
-        in_flight: ChunkBitmaps = {}
-        for request in self._requests:
-            if request not in ignored:
-                for position in request.remaining.items():
-                    add(in_flight, *position)
-        return in_flight
-
-    def _fair_request_size(self, unrequested: ChunkBitmaps) -> int:
-        """Return the request size that lets all connections finish at about
-        the same time (guided self-scheduling, Polychronopoulos and Kuck,
-        1987).
-        """
-        return max(
-            _MIN_REQUEST_CHUNKS,
-            math.ceil(count(unrequested) / (len(self._requests) + 1)),
-        )
-
-    def _is_worth_requesting(
-        self, provider: Provider, positions: ChunkBitmaps, now: float
-    ) -> bool:
-        """Return True if a request for these chunks is worth sending now.
-
-        Small requests to a swarm member are delayed, because it will soon have
-        more chunks. An occasional empty request asks it which chunks it has.
-        """
-        if provider.rank is not SourceRank.PARTIAL:
-            return bool(positions)
-        if not self.demand:
-            return False
-        elapsed = now - provider.requested_at
-        if not positions:
-            return elapsed > _POLL_SECONDS
-        return count(positions) >= _MANY or elapsed > _BATCH_SECONDS
-
-    def _pick(
-        self,
-        provider: Provider,
-        unrequested: ChunkBitmaps,
-        available: Callable[[int], int],
-        is_planned: bool,
-        limit: int,
-    ) -> ChunkBitmaps:
-        candidates = [
-            (part, mask)
-            for part, needed in unrequested.items()
-            if needed and (mask := needed & available(part))
+        running = [
+            request
+            for request in self.requests
+            if request.download.scope == demand.download.scope
+            and not request.is_cancelled
         ]
-        if not candidates:
-            return {}
-        if provider.rank is SourceRank.PARTIAL:
-            # Rarest first: this node can then serve those chunks to others.
-            others = [
-                member
-                for member in self.providers.members()
-                if member is not provider
-            ]
-            candidates = [
-                (part, rare)
-                for part, mask in candidates
-                if (
-                    rare := mask
-                    & ~_union(
-                        member.announced.get(part, 0) for member in others
+        for number, wanted in list(demand.wanted.items()):
+            claims = [r for r in running if not r.names.isdisjoint(wanted)]
+            sources = choice.sources_for(number)
+            if not sources and not claims and self._give_up(demand, number):
+                return None
+            for source in sources:
+                if source.node not in is_free:
+                    is_free[source.node] = self._is_free(source, demand, False)
+                late_at = now - self._patience(source) if may_repeat else None
+                if not is_free[source.node] or choice.defers_to_swarm(
+                    source, number, late_at
+                ):
+                    continue
+                names = demand.obtainable(number, source).difference(
+                    *(
+                        claim.names
+                        for claim in claims
+                        if not self._is_overdue(
+                            claim, demand, source, late_at, now
+                        )
                     )
                 )
-            ] or candidates
-        if is_planned or self.providers.shared:
-            candidates = self._choose_start(provider, candidates)
-        selected = first_positions(candidates, limit)
-        provider.last_part = next(reversed(selected))
-        return selected
+                if names:
+                    self._overtake(claims, names, source, now)
+                    return self._request(choice, source, number, names, now)
+        return None
 
-    def _choose_start(
-        self, provider: Provider, candidates: list[tuple[int, int]]
-    ) -> list[tuple[int, int]]:
-        """Continue after the last requested part, or else start at a random
-        position.
+    def _give_up(self, demand: Demand, number: int) -> bool:
+        """Drop a block that has no source; return True if the demand fails."""
+        names = demand.wanted.pop(number)
+        demand.unobtainable = (
+            names & demand.awaited if demand.awaited else names
+        )
+        if demand.unobtainable:
+            self.end(demand)
+        return bool(demand.unobtainable)
 
-        Other nodes that need the same chunks then start at different
-        positions.
-        """
-        for index, (part, _) in enumerate(candidates):
-            if part in (provider.last_part, provider.last_part + 1):
-                return candidates[index:] + candidates[:index]
-        index = self._rng.randrange(len(candidates))
-        part, mask = candidates[index]
-        later = mask & -(1 << self._rng.randrange(PART_SIZE))
+    def _request(
+        self,
+        choice: '_SourceChoice',
+        source: Source,
+        number: int,
+        names: Names,
+        now: float,
+    ) -> Request:
+        demand = choice.demand
+        demand.download.served_at = now
+        return Request(
+            demand.download,
+            source,
+            number,
+            names,
+            demand.priority,
+            now,
+            now,
+            demand.is_urgent,
+            choice.is_direct(source, number),
+            demand.relays if source.may_relay else 0,
+            len(self._open_to(source)) + 1 >= self.links[source.node].window,
+        )
+
+    def _open_to(self, source: Source) -> list[Request]:
         return [
-            (part, later or mask),
-            *candidates[index + 1 :],
-            *candidates[:index],
+            request
+            for request in self.requests
+            if request.source.node == source.node
+            and request.is_open
+            and request.names
         ]
 
-    # -- late requests ----------------------------------------------------
-    def _detect_stalls(
-        self, requests: Iterable[ChunkRequest], now: float
-    ) -> None:
-        for request in requests:
-            provider = self.providers[request.provider]
-            # One stalled connection among healthy ones is left to hedging.
-            waited = now - max(
-                request.last_response_at, provider.last_response_at
-            )
-            if not provider.unresponsive and waited > provider.stall_timeout:
-                self._set_unresponsive(provider, True)
-
-    def _set_unresponsive(
-        self, provider: Provider, unresponsive: bool
-    ) -> None:
-        if provider.unresponsive != unresponsive:
-            provider.unresponsive = unresponsive
-            self.providers.refresh_shared()
-
-    def _refresh_in_flight(self, part_numbers: Iterable[int]) -> None:
-        """Recompute the chunks in flight for some parts.
-
-        Two requests can contain the same chunk. It counts as in flight while
-        either of them may still deliver it.
-        """
-        for part in part_numbers:
-            self._in_flight.pop(part, None)
-            for request in self._requests:
-                add(self._in_flight, part, request.remaining.get(part, 0))
-
-    def _hedge(self, arrivals: Arrivals, limit: int) -> ChunkBitmaps:
-        """Select chunks of a late request to request again, within the budget.
-
-        The chunks are taken from the end of the late request. That request
-        continues from its start, and is aborted where the two meet (work
-        stealing, Blumofe and Leiserson, 1999).
-        """
-        needed = self.demand.all()
-        # Everything is in flight, so divide the late chunks among the free
-        # connections in the same way as new chunks.
-        limit = min(limit, self._fair_request_size(needed))
-        # A third request would not help: if a hedge is late too, the
-        # bottleneck is usually this node.
-        once: ChunkBitmaps = {}
-        for request in self._requests:
-            if not self.providers[request.provider].unresponsive:
-                for part, mask in request.remaining.items():
-                    remove(needed, part, mask & once.get(part, 0))
-                    add(once, part, mask)
-        for request in arrivals.late_requests(limit):
-            selected = last_positions(
-                (
-                    (
-                        part,
-                        mask
-                        & needed.get(part, 0)
-                        & arrivals.requestable_chunks(part)
-                        & ~request.hedged.get(part, 0),
-                    )
-                    for part, mask in request.remaining.items()
-                ),
-                min(limit, self._budget.chunks),
-            )
-            if selected:
-                self._budget.spend(count(selected))
-                for position in selected.items():
-                    add(request.hedged, *position)
-                return selected
-        return {}
-
-    def _bypass_members(
-        self,
-        arrivals: Arrivals,
-        provider: Provider,
-        limit: int,
-        excluded_nodes: set[str],
-        now: float,
-    ) -> ChunkBitmaps:
-        """Return chunks that a slow swarm member would deliver much later than
-        the rest.
-
-        The members to bypass for these chunks are added to ``excluded_nodes``.
-        """
-        if provider.rank is SourceRank.PARTIAL:
-            return {}
-        needed = self.demand.all()
-        for request in self._requests:
-            # Chunks in flight would arrive twice, unless their request is very
-            # slow.
-            if not (
-                self.providers[request.provider].rank is SourceRank.PARTIAL
-                and arrivals.is_straggler(request)
-            ):
-                for part, mask in request.remaining.items():
-                    remove(needed, part, mask)
-        speed = sum(other.speed for other in self.providers)
-        remaining_seconds = count(needed) / speed if speed else 0.0
-        seconds = _LATE_SECONDS + _LATE * remaining_seconds
-        late, slow_members = find_overdue_chunks(
-            needed, self.providers.members(), seconds, now
-        )
-        excluded_nodes.update(slow_members)
-        return first_positions(
-            (
-                (part, mask & provider.available_chunks(part, now))
-                for part, mask in late.items()
-            ),
-            limit,
-        )
-
-    # -- responses --------------------------------------------------------
-    def record_received(
-        self, request: ChunkRequest, part: int, mask: int, now: float
+    def _is_free(
+        self, source: Source, demand: Demand, has_swarm: bool
     ) -> bool:
-        """Record that a download request delivered some chunks.
-
-        :param part: number of a group of 64 consecutive chunks in the manifest
-        :param mask: one bit for each delivered chunk of that group
-        :returns: True if the request should be aborted, because other requests
-            are delivering its chunks sooner
-        """
-        request.received += mask.bit_count()
-        request.meter.add(mask.bit_count(), now)
-        self._record_response(request, part, mask, now)
-        if self.demand.has(part, mask):
-            self._budget.earn(mask.bit_count())
-        elif request.is_replaced and request.remaining:
-            return True
-        self.demand.discard(part, mask)
-        if not (request.remaining and (request.hedged or request.is_replaced)):
+        """Return True if a demand may open another request to a source."""
+        limit = _MAX_REQUESTS.get(demand.priority, _MAX_BACKGROUND_REQUESTS)
+        unfinished = sum(r.source.node == source.node for r in self.requests)
+        if len(self.requests) >= limit or (
+            unfinished >= _MAX_REQUESTS_PER_SOURCE and not demand.is_urgent
+        ):
             return False
-        needed = self.demand.all()
-        return not any(
-            mask & needed.get(part, 0)
-            for part, mask in request.remaining.items()
+        opened = self._open_to(source)
+        # In a swarm, the other sources use the link during a round trip.
+        if len(opened) < self.links[source.node].window - has_swarm:
+            return True
+        if demand.is_urgent:
+            return sum(r.is_urgent for r in opened) < _URGENT_CONNECTIONS
+        # No priority is starved, and none waits for a less urgent block.
+        return all(r.priority != demand.priority for r in opened)
+
+    def _stalled_nodes(self, now: float) -> set[str]:
+        return {
+            r.source.node for r in self.requests if self._is_stalled(r, now)
+        }
+
+    def _is_stalled(self, request: Request, now: float) -> bool:
+        limit = max(
+            _STALL_SECONDS, self.links[request.source.node].seconds / 2
+        )
+        return request.is_open and now - request.active_at > limit
+
+    def _patience(self, source: Source) -> float:
+        """Return how long to wait for others before asking this source."""
+        return _LATE_SECONDS + _LATE_FACTOR * self.links[source.node].seconds
+
+    def _is_overdue(
+        self,
+        claim: Request,
+        demand: Demand,
+        source: Source,
+        late_at: float | None,
+        now: float,
+    ) -> bool:
+        """Return True if a demand may ask a source for a request's chunks.
+
+        :param late_at: requests that started before this time are late
+        """
+        if not claim.is_open:
+            return False
+        is_stalled = self._is_stalled(claim, now)
+        if claim.source.node != source.node:
+            return is_stalled or claim.started_at < (late_at or -math.inf)
+        return demand.priority < claim.priority and (
+            is_stalled
+            or (
+                demand.is_urgent
+                and sum(map(len, demand.wanted.values()))
+                <= _SMALL_RANGE_CHUNKS
+                and now - claim.started_at > _LATE_SECONDS
+            )
         )
 
-    def record_skipped(
-        self, request: ChunkRequest, part: int, mask: int, now: float
+    @staticmethod
+    def _overtake(
+        claims: Iterable[Request], names: Names, source: Source, now: float
     ) -> None:
-        """Record that the provider skipped some of the chunks of a request.
+        """Demote the requests whose chunks are requested from a source."""
+        for claim in claims:
+            if not claim.names.isdisjoint(names):
+                claim.is_cancelled |= not claim.is_sent
+                if claim.source.node != source.node and (
+                    claim.source.retry_at <= now
+                ):
+                    claim.source.back_off(now)
 
-        :param part: number of a group of 64 chunk positions
-        :param mask: one bit for each skipped chunk of that group
+    def _next_poll(self, now: float) -> Request | None:
+        """Ask a member for its blocks, if a wanted block is in the swarm."""
+        if len(self.requests) >= _MAX_BACKGROUND_REQUESTS:
+            return None
+        for demand in self.demands:
+            sources = demand.download.sources.values()
+            due = [
+                source
+                for source in sources
+                if source.is_member
+                and source.blocks is not None
+                and max(source.poll_at, source.retry_at) <= now
+                and all(
+                    request.source is not source for request in self.requests
+                )
+            ]
+            referred = (n for s in sources for n in s.referred) if due else ()
+            if first := min(demand.wanted.keys() & referred, default=0):
+                due[0].poll_at = now + _POLL_SECONDS
+                return Request(
+                    demand.download,
+                    due[0],
+                    first,
+                    set(),
+                    demand.priority,
+                    now,
+                    now,
+                )
+        return None
+
+
+class _SourceChoice:
+    """Orders the sources for the blocks of one demand, at one moment.
+
+    :param stalled: the nodes with a request that makes no progress
+    :ivar likely: the usable sources that are expected to have data, best first
+    :ivar has_swarm: some other node that downloads the image responds
+    """
+
+    def __init__(self, demand: Demand, stalled: Collection[str], now: float):
+        self.demand = demand
+        self._stalled = stalled
+        self._all = list(demand.download.sources.values())
+        self.likely = sorted(
+            (
+                source
+                for source in self._all
+                if (source.rank or source.is_member)
+                and source.retry_at <= now
+                and not demand.causes.get(source.node)
+            ),
+            key=lambda s: (
+                s.rank is not SourceRank.SAME_SITE,
+                not s.is_member,
+            ),
+        )
+        members = [source for source in self._all if source.is_member]
+        self._count = _PARALLEL_SOURCES + len(members)
+        self.has_swarm = any(
+            not source.failures and source.node not in stalled
+            for source in members
+        )
+        self._has_lost_swarm = bool(members) and not self.has_swarm
+
+    def sources_for(self, number: int) -> list[Source]:
+        """Return the sources to ask for a block; none if all have failed."""
+        holders = (
+            source
+            for source in self.likely
+            if source.may_have(number)
+            and self.demand.obtainable(number, source)
+        )
+        best = list(itertools.islice(holders, self._count))
+        best = [s for s in best if s.node not in self._stalled] or best
+        same_site = [s for s in best if s.rank is SourceRank.SAME_SITE]
+        return same_site or best or self._last_resort(number)
+
+    def _last_resort(self, number: int) -> list[Source]:
+        """Return one source that has not been ruled out. Reports can be out of
+        date, so any node may have the block.
         """
-        add(request.skipped, part, mask)
-        self._record_response(request, part, mask, now)
+        remaining = [s for s in self._all if self.demand.obtainable(number, s)]
+        remaining.sort(
+            key=lambda source: (
+                source.node in self._stalled,
+                not source.is_proven,
+                not (source.may_relay and self.demand.relays),
+                source.rank is None,
+            )
+        )
+        return remaining[:1]
 
-    def _record_response(
-        self, request: ChunkRequest, part: int, mask: int, now: float
-    ) -> None:
-        provider = self.providers[request.provider]
-        request.last_response_at = provider.last_response_at = now
-        remove(request.remaining, part, mask)
-        self._refresh_in_flight([part])
-        self._set_unresponsive(provider, False)
+    def is_direct(self, source: Source, number: int) -> bool:
+        """Return True if a source must send a block that others have too."""
+        return (
+            self.demand.is_urgent
+            or self.demand.priority is Priority.BOOT
+            or not blocks.is_data(number)
+            or source.is_member
+            or source.rank is not SourceRank.COMPLETE
+            or number in source.referred
+            or self._has_lost_swarm
+        )
 
-    def finish_request(
-        self, request: ChunkRequest, now: float, failed: bool
-    ) -> None:
-        """Remove a finished request, and update its provider's speed and
-        state.
-
-        :param failed: True if the request was rejected or interrupted
+    def defers_to_swarm(
+        self, source: Source, number: int, late_at: float | None
+    ) -> bool:
+        """Return True while a block should come from the member of the swarm
+        to which the source has sent it.
         """
-        del self._requests[request]
-        self._refresh_in_flight(request.remaining)
-        provider = self.providers[request.provider]
-        self._set_unresponsive(provider, False)
-        if request.positions:
-            provider.record_request(request.received, request.started_at, now)
-        if failed:
-            if not any(
-                other.provider == provider.name
-                and other.last_response_at
-                > max(other.started_at, now - _LATE_SECONDS)
-                for other in self._requests
-            ):
-                provider.fail(now)
-                self.providers.refresh_shared()
-        elif request.positions and request.remaining == request.positions:
-            # For example, its bandwidth limit is reached. Others may take
-            # over.
-            provider.defer(now)
-        elif request.received < request.limit:
-            for part, mask in request.skipped.items():
-                provider.record_missing(part, mask, now)
-            self.providers.refresh_shared()
-
-
-def _union(masks: Iterable[int]) -> int:
-    return functools.reduce(operator.or_, masks, 0)
+        return (
+            self.has_swarm
+            and not self.demand.is_urgent
+            and self.demand.priority is not Priority.BOOT
+            and source.referred.get(number, -math.inf) > (late_at or -math.inf)
+        )

@@ -2,9 +2,8 @@
 """The agent's request handlers, for peers and for local processes.
 
 - ``peer_server``: authorizes and dispatches requests from other nodes
-- ``record_handlers``, ``chunk_handlers``: serve records and image data
+- ``record_handlers``, ``block_server``: serve records and image data
 - ``local_server``: handles requests from glance-api and commands on this node
-- ``delta_indexer``: compares images, and indexes delta bases
 - ``listeners``: binds the sockets and starts the servers
 - ``work_timer``: times a streamed response, and decides when to flush it
 """

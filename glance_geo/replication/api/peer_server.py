@@ -152,6 +152,7 @@ def _http_response(result: object) -> webob.Response:
     )
     if isinstance(result, FrameStream):
         response.app_iter = result.pieces
+        response.content_length = result.length
     elif isinstance(result, bytes):
         response.body = result
     else:

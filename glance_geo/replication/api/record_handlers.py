@@ -19,7 +19,6 @@ from glance_geo.core.records import codec, stability_rounds, validation
 from glance_geo.core.records.pages import RecordPage
 from glance_geo.core.records.record import Context, Record, Unreadable
 from glance_geo.core.topology import Address
-from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS
 from glance_geo.replication.api.work_timer import WorkTimer
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.pki.certificates import Certificate
@@ -233,7 +232,7 @@ class RecordHandlers:
     def _states(
         self, caller: Certificate, request: StatesRequest
     ) -> FrameStream:
-        keys = validation.parse_keys(request.keys, MAX_REQUEST_CHUNKS)
+        keys = validation.parse_keys(request.keys, messages.MAX_KEYS)
         return self._stream(
             encode_for_peer(
                 self._records.states(keys), {}, self._records.sign

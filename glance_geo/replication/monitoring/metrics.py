@@ -411,7 +411,9 @@ _REPLICA_METRICS = (
     MetricFamily(
         'transfer_failures_total{peer,reason}',
         lambda status: _from_zero(
-            status, status.transfers.received.failures, FAILURES.values()
+            status,
+            status.transfers.received.failures,
+            dict.fromkeys(FAILURES.values()),
         ),
         'Failed chunk requests to the peer site, by reason: unreachable, '
         'refused or invalid.',

@@ -62,6 +62,7 @@ from glance_geo.replication.rpc.messages import Empty
 from glance_geo.replication.runtime.backoff import Backoff
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask
+from glance_geo.replication.transfer.block_cache import BlockCache
 from glance_geo.replication.transfer.throttle import Traffic
 
 LOG = logging.getLogger(__name__)
@@ -163,6 +164,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
         released: Callable[[], None],
         sources: SourceFinder,
         traffic: Traffic,
+        block_cache: BlockCache,
         default_fill: str,
     ):
         self._clock = runtime.clock
@@ -173,6 +175,8 @@ class ChunkBackend(ImageController, ReplicaBackend):
         self._fetcher = fetcher
         self._sources = sources
         self._traffic = traffic
+        self._block_cache = block_cache
+        self._released = released
         self._default_fill = default_fill
         self._site_wide = settings.site_wide
         self._incidents = logs.Incidents(LOG, runtime.clock.monotonic)
@@ -210,7 +214,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
             self.capacity,
             self.inventory,
             self._releaser,
-            released=released,
+            released=self._on_released,
             incomplete=self.controller.enqueue,
         )
         self.maintenance = StoreMaintenance(
@@ -237,6 +241,10 @@ class ChunkBackend(ImageController, ReplicaBackend):
     def set_default_fill(self, mode: str) -> None:
         """Change the ``geo_fill`` value of images that do not set it."""
         self._default_fill = mode
+
+    def _on_released(self) -> None:
+        self._block_cache.remove_obsolete()
+        self._released()
 
     # -- actions of the controller ----------------------------------------
     def observe(self, image_info: ImageInfo) -> LocalReplica:
@@ -461,6 +469,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
             pause = self._find_pause(image_info, _manifest_of(request))
             return pause or Obstacle.from_error(error)
         if request.fill is None:
+            self._block_cache.clear()
             # Garbage collection determines what can be evicted.
             self.maintenance.task.wake()
             if self.capacity.may_fit(image_info.image):
@@ -554,6 +563,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
             return None
         for step, work in (
             ('Closing idle packs', self._fetcher.close_idle_sessions),
+            ('Trimming the cache of encoded blocks', self._block_cache.trim),
             ('Reporting local replicas', self.inventory.report_touched),
             (
                 'Checking for disk pressure',

@@ -91,8 +91,15 @@ class LocalProgress:
         ]
 
     def _with_stats(self, report: Replica) -> Replica:
-        stats = self._tracker.get_stats(bytes.fromhex(report.manifest))
-        return dataclasses.replace(report, stats=stats or TransferStats())
+        stats = self._stats(report.image, bytes.fromhex(report.manifest))
+        return dataclasses.replace(report, stats=stats)
+
+    def _stats(self, image: str, manifest: bytes) -> TransferStats:
+        """Return an image's statistics, which are kept under its first ID."""
+        record = next(iter(self._records.states([f'image/{image}'])), None)
+        if isinstance(record, Record):
+            image = read_image_info(record).location_image_id
+        return self._tracker.get_stats(image, manifest) or TransferStats()
 
     def status(self) -> PullSummary:
         """Summarize the downloads for the agent status.
@@ -191,11 +198,9 @@ class LocalProgress:
         # While nothing is being received, use the last known rate.
         self._speed = (
             sum(
-                stats.speed
+                self._stats(fetch.image, fetch.request.data).speed
                 for fetch in self._fetches.running()
-                if not fetch.is_fill
-                and isinstance(fetch.request.data, bytes)
-                and (stats := self._tracker.get_stats(fetch.request.data))
+                if not fetch.is_fill and isinstance(fetch.request.data, bytes)
             )
             or self._speed
         )

@@ -4,28 +4,30 @@ it can be downloaded, without network calls.
 """
 
 import math
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from glance_geo.core import decisions, errors, user_messages
 from glance_geo.core.images.image_info import ImageInfo, chunk_project
 from glance_geo.core.interfaces.records import RecordReader
-from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.replicas.fetch_order import first_node
 from glance_geo.core.replicas.lookup import read_available_reports
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import NodeName
-from glance_geo.core.transfer.provider import SourceRank
-from glance_geo.replication.cluster.peers import Peer
+from glance_geo.core.transfer.schedule import SourceRank
+from glance_geo.replication.cluster.peers import LivenessState, Peer
 from glance_geo.replication.rpc.node_clients import NodeClients
 from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.clock import Clock
+from glance_geo.replication.transfer.sources import Candidate, Relay
 
 # Cache time of a ranking. Reading hundreds of peers' reports takes 50 ms.
 _SECONDS = 2.0
 _COMPLETE, _HOME, _PARTIAL, _UNKNOWN = range(4)
 # Maximum number of nodes tried that never responded and report no replica.
 _MAX_UNPROVEN = 3
+# Maximum number of core nodes that are asked to relay an image.
+_MAX_RELAYS = 3
 
 
 class _Node(NamedTuple):
@@ -177,10 +179,51 @@ class SourceFinder:
             is_complete = rank.get(node.name) in (_COMPLETE, _HOME)
             return SourceRank.COMPLETE if is_complete else None
 
+        ranked = self._ranked(image_info, manifest)
+        relays = self._relays(image_info, ranked, rank)
         return [
-            Candidate(source.name, source.peer, source_rank(source))
-            for source in self._ranked(image_info, manifest)
+            Candidate(
+                node.name, node.peer, source_rank(node), relays.get(node.name)
+            )
+            for node in ranked
         ]
+
+    def _relays(
+        self,
+        image_info: ImageInfo,
+        ranked: Sequence[_Node],
+        rank: Mapping[NodeName, int],
+    ) -> dict[NodeName, Relay]:
+        """Return the core nodes that might reach a replica that this node
+        cannot reach, such as the hub between two spokes.
+        """
+        unreachable = {
+            node.peer.site
+            for node in ranked
+            if node.is_suspect or node.peer.is_unresponsive
+        }
+        states = (
+            peer.state
+            for node in ranked
+            if node.peer.site in unreachable
+            and rank.get(node.name, _UNKNOWN) != _UNKNOWN
+            and (peer := self._peers.get(node.peer.site))
+        )
+        if {*states} <= {LivenessState.DOWN, LivenessState.DEAD}:
+            return {}
+        placement = decisions.Placement(self._records, image_info)
+        relays = {
+            node.name: Relay.FORBIDDEN
+            if placement.denial(node.peer.site)
+            else Relay.ALLOWED
+            for node in ranked
+            if not (node.is_same_site or node.peer.site in unreachable)
+            and decisions.is_core_site(self._records, node.peer.site)
+        }
+        allowed = [name for name in relays if relays[name] is Relay.ALLOWED]
+        return {
+            name: relays[name] for name in (allowed or [*relays])[:_MAX_RELAYS]
+        }
 
     def _ranked(self, image_info: ImageInfo, manifest: bytes) -> list[_Node]:
         """Return the nodes that may have an image's data, best first.
@@ -256,13 +299,19 @@ class SourceFinder:
         Makes no network calls, so that many pulls do not queue up behind
         timeouts.
 
-        :returns: an empty list if no site is known to have the data
-        :raises ImageDataUnavailable: all such sites are down
+        :returns: an empty list if no reachable site is known to have the data
+        :raises ImageDataUnavailable: all such sites are down, and no other
+            site reports that it reaches one of them
         """
         likely = self._likely_sources(image_info, manifest)
         # A node that responds with an error may still have the data.
         if likely and all(
-            node.is_down and node.peer.last_error is not None
+            node.is_down
+            and node.peer.last_error is not None
+            and not (
+                (peer := self._peers.get(node.peer.site))
+                and peer.indirect_liveness().reached_by
+            )
             for node in likely
         ):
             down_sites = sorted({node.peer.site for node in likely})

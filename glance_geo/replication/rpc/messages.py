@@ -12,7 +12,6 @@ handler to the route. Clients use ``PeerClient.call``.
 
 import dataclasses
 import enum
-import itertools
 from collections.abc import Callable, Iterable
 from typing import (
     TYPE_CHECKING,
@@ -28,14 +27,13 @@ import msgspec
 from msgspec import UNSET, Meta, UnsetType
 
 from glance_geo.core import errors
-from glance_geo.core.images import qcow2
+from glance_geo.core.images.compression import StoredChunk
 from glance_geo.core.images.manifest import NAME_BYTES
-from glance_geo.core.images.qcow2 import Layout
 from glance_geo.core.records import fields
 from glance_geo.core.records.digest_tree import DEPTH, DIGITS, SUM_BYTES
-from glance_geo.core.transfer import bitmaps
+from glance_geo.core.transfer import blocks, swarm
+from glance_geo.core.transfer.blocks import EncodingMode
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.core.transfer.requests import MAX_REQUEST_CHUNKS
 from glance_geo.core.user_messages import shorten
 from glance_geo.replication.rpc import framing
 
@@ -49,9 +47,12 @@ Decoded = TypeVar('Decoded')
 KIB = 1024
 MAX_RANGES = 64
 MAX_PROBED_SITES = 64
-MAX_DELTA_BASES = 4
-"""Maximum number of images that a chunk request offers as delta bases."""
-MAX_COMPARED_IMAGES = 16
+MAX_KEYS = 4096
+"""Maximum number of records that one request names."""
+MAX_DELTA_BASES = 16
+"""Maximum number of images that a block request offers as delta bases."""
+MAX_RELAYS = 2
+"""Maximum number of core sites through which a block passes."""
 
 Name = Annotated[str, Meta(pattern=rf'\A{fields.NAME.pattern}\Z')]
 """The name of a site or node: up to 255 characters, none a control code."""
@@ -85,10 +86,13 @@ class Empty(Message, frozen=True):
 class FrameStream(NamedTuple):
     """A response that the server produces while sending it.
 
-    :ivar pieces: the result of ``framing.frames``
+    :ivar pieces: the result of ``framing.frames``, or an encoded message that
+        is subject to a bandwidth limit
+    :ivar length: the size of the body in bytes, if it is known
     """
 
     pieces: Iterable[bytes]
+    length: int | None = None
 
 
 def encode(message: object) -> bytes:
@@ -160,7 +164,7 @@ class RecordsRequest(Message, frozen=True):
 class StatesRequest(Message, frozen=True):
     """Requests records by key."""
 
-    keys: Annotated[list[str], Meta(max_length=MAX_REQUEST_CHUNKS)]
+    keys: Annotated[list[str], Meta(max_length=MAX_KEYS)]
 
 
 class DigestRequest(Message, frozen=True):
@@ -276,24 +280,6 @@ class ProbeResponse(Message, frozen=True):
 
 
 # -- image data ---------------------------------------------------------------
-class ImageDataRequest(Message, frozen=True, kw_only=True):
-    """The fields that all requests for chunks share.
-
-    :ivar purpose: a ``Priority``
-    :ivar level: the zstd compression level for the response
-    """
-
-    image: ImageId
-    manifest: Hash
-    purpose: int = Priority.READ.value
-    level: int = framing.LEVEL
-
-    @property
-    def priority(self) -> Priority:
-        """The priority; ``READ`` for a value from a later release."""
-        return Priority.from_wire(self.purpose)
-
-
 class ProgressRequest(Message, frozen=True):
     """Requests the live progress of an image at the nodes of a site."""
 
@@ -306,134 +292,91 @@ class LiveReports(Message, frozen=True):
     reports: list[Unchecked]
 
 
-class ChunksRequest(ImageDataRequest, frozen=True, kw_only=True):
-    """Requests chunks by name."""
+_Mask = Annotated[bytes, Meta(min_length=8, max_length=8)]
+"""Selects chunks of a block: a little-endian integer of 64 bits."""
+_BlockList = Annotated[list[Count], Meta(max_length=swarm.MAX_LISTED_BLOCKS)]
+_NO_CHUNKS = bytes(8)
 
-    names: Annotated[list[Hash], Meta(max_length=MAX_REQUEST_CHUNKS)]
+
+def pack_mask(mask: int) -> bytes:
+    """Encode a mask of chunks for a message."""
+    return mask.to_bytes(len(_NO_CHUNKS), 'little')
 
 
-class PartsRequest(ImageDataRequest, frozen=True, kw_only=True):
-    """Requests chunks by their position in the manifest, or by byte range.
+def unpack_mask(mask: bytes) -> int:
+    """Decode the result of ``pack_mask``."""
+    return int.from_bytes(mask, 'little')
 
-    :ivar places: chunk bitmaps of the positions; required without ``start``
-    :ivar start: offset of the first byte that the caller reads. The response
-        contains the necessary part of the manifest and the first chunks, and
-        ends with a ``SwarmSize``.
-    :ivar stop: offset at which the read ends
-    :ivar most: maximum number of chunks to send
-    :ivar seen: the caller's position in the server's seeding log. If it is
-        given, the response ends with a ``SeedingLogPage``.
-    :ivar without: nodes from which the caller cannot download. If it is given,
-        chunks that were sent to any other node are not sent again.
-    :ivar bases: (image, manifest) of the images that the caller stores, and
-        against which the server may encode deltas
-    :ivar stored: send the chunks at ``places`` as they are stored; ``bases``
-        is then ignored
-    :ivar inflate: deltas may contain inflated qcow2 clusters
-    :ivar may_defer: while the server is indexing ``bases``, it responds
-        without any frames, and the caller repeats the request
+
+class BlockRequest(Message, frozen=True):
+    """Requests chunks of one block; see ``core.transfer.blocks``.
+
+    :ivar mask: without any chunk, the response only describes the swarm
+    :ivar purpose: a ``Priority``
+    :ivar max_bytes: the response contains only the chunks that fit, but at
+        least one, or that many bytes of the encoded block
+    :ivar encoding: ``auto`` accepts the encoded block if it is ready and
+        smaller, and ``smallest`` also waits for the encoder
+    :ivar bases: (image, manifest) of the caller's images that the encoded
+        block may refer to
+    :ivar offset: if positive, requests only the encoded block from this byte
+        on, for the one base in ``bases`` or for none
+    :ivar is_direct: send the chunks even if another node has been sent them
+    :ivar verify: the caller has received a corrupt chunk, so the server must
+        check its copy
+    :ivar relays: if positive, a core site fetches the chunks that it lacks,
+        through fewer than this many further core sites
     """
 
-    places: dict[int, int] | None = None
-    start: Count | None = None
-    stop: Count = 0
-    most: Count = 0
-    seen: Count | None = None
-    without: (
-        Annotated[list[str], Meta(max_length=MAX_REQUEST_CHUNKS)] | None
-    ) = None
-    bases: (
-        Annotated[list[tuple[ImageId, Hash]], Meta(max_length=MAX_DELTA_BASES)]
-        | None
-    ) = None
-    stored: bool = False
-    inflate: bool = False
-    may_defer: bool = False
-
-
-class CompareRequest(ImageDataRequest, frozen=True, kw_only=True):
-    """See ``core.transfer.requests.ComparisonRequest``."""
-
-    candidates: Annotated[
-        list[tuple[ImageId, Hash]], Meta(max_length=MAX_COMPARED_IMAGES)
-    ]
-
-
-class CompareResponse(Message, frozen=True):
-    """See ``core.transfer.requests.Comparison``.
-
-    :ivar gaps: the number of bytes before each run of compressed clusters,
-        counted from the end of the previous run
-    :ivar lengths: the length of each run
-    """
-
-    similar: (
-        Annotated[list[Count], Meta(max_length=MAX_COMPARED_IMAGES)] | None
+    image: ImageId
+    manifest: Hash
+    number: Count
+    mask: _Mask = _NO_CHUNKS
+    purpose: int = Priority.READ.value
+    max_bytes: Annotated[int, Meta(ge=0, le=blocks.MAX_RESPONSE_BYTES)] = (
+        blocks.MAX_RESPONSE_BYTES
     )
-    cluster_bits: Annotated[
-        int, Meta(ge=qcow2.MIN_CLUSTER_BITS, le=qcow2.MAX_CLUSTER_BITS)
-    ] = qcow2.MIN_CLUSTER_BITS
-    gaps: Annotated[
-        list[Annotated[int, Meta(ge=0, le=2**46)]],
-        Meta(max_length=qcow2.MAX_RUNS),
+    encoding: EncodingMode = EncodingMode.STORED
+    bases: Annotated[
+        list[tuple[ImageId, Hash]], Meta(max_length=MAX_DELTA_BASES)
     ] = []
-    lengths: Annotated[
-        list[Annotated[int, Meta(gt=0, le=qcow2.MAX_RUN_BYTES)]],
-        Meta(max_length=qcow2.MAX_RUNS),
-    ] = []
+    offset: Count = 0
+    is_direct: bool = True
+    verify: bool = False
+    relays: Annotated[int, Meta(ge=0, le=MAX_RELAYS)] = 0
 
-    @classmethod
-    def create(
-        cls, similar: list[int] | None, layout: Layout
-    ) -> 'CompareResponse':
-        """Return a response that contains a layout."""
-        if not layout:
-            return cls(similar)
-        pairs = itertools.pairwise([qcow2.Span(0, 0), *layout])
-        return cls(
-            similar,
-            layout.cluster_bits,
-            [run.offset - previous.end for previous, run in pairs],
-            [run.length for run in layout],
-        )
-
-    def layout(self) -> Layout:
-        """Return the layout, whose runs may exceed the size of the image."""
-        runs, end = [], 0
-        for gap, length in zip(self.gaps, self.lengths, strict=False):
-            end += gap + length
-            runs.append((end - length, end))
-        return Layout(self.cluster_bits, runs)
+    @property
+    def priority(self) -> Priority:
+        """The priority; ``READ`` for a value from a later release."""
+        return Priority.from_wire(self.purpose)
 
 
-class SwarmSize(Message, frozen=True):
-    """The number of other nodes that download an image from the server."""
+class BlockResponse(Message, frozen=True):
+    """Some of the requested chunks, unverified, and the state of the swarm.
 
-    others: int
-
-
-class SeedingLogPage(Message, frozen=True):
-    """Lists the chunks that the server sent to other downloading nodes.
-
-    The caller can fetch these chunks from those nodes instead.
-
-    :ivar seen: the position in the seeding log after these entries
-    :ivar given: (node, part, bit mask) for each group of chunks. Entries cost
-        more to process than to send, so the limit is twice the number that one
-        request can produce.
-    :ivar work_us: microseconds that the server needed to encode the response,
-        including waits for a CPU
+    :ivar chunks: the stored form of chunks, by their position in the block
+    :ivar encoded: the encoded block, or its part that starts at ``offset``
+    :ivar encoded_size: the size of the whole encoded block
+    :ivar base: the position of the encoded block's base in the request
+    :ivar lacking: the requested chunks that the server does not have
+    :ivar is_pending: the encoder or a relay is working, so ask again
+    :ivar announced: if the server is still downloading the image, the blocks
+        that it has received, from the requested one on
+    :ivar referred: the blocks that it has sent to other nodes, likewise
+    :ivar members: the other nodes that download the image from the server
     """
 
-    seen: int
-    given: Annotated[
-        list[tuple[Name, int, int]], Meta(max_length=2 * MAX_REQUEST_CHUNKS)
-    ]
-    work_us: Count = 0
-
-    def __post_init__(self) -> None:
-        for _, part, mask in self.given:
-            bitmaps.validate_positions({part: mask}, bitmaps.PART_SIZE)
+    chunks: Annotated[
+        dict[Count, StoredChunk], Meta(max_length=blocks.CHUNKS)
+    ] = {}
+    encoded: bytes = b''
+    encoded_size: Count = 0
+    base: Count | None = None
+    lacking: _Mask = _NO_CHUNKS
+    is_pending: bool = False
+    announced: _BlockList | None = None
+    referred: _BlockList = []
+    members: Annotated[list[Name], Meta(max_length=swarm.MAX_MEMBERS)] = []
 
 
 # -- leases -------------------------------------------------------------------
@@ -563,14 +506,8 @@ LEAVE = PeerRoute('/v1/leave', LeaveRequest, Empty, _LARGE)
 PROBE = PeerRoute('/v1/reach', ProbeRequest, ProbeResponse, 64 * KIB)
 PROGRESS = PeerRoute('/v1/progress', ProgressRequest, LiveReports, KIB)
 LEASES = PeerRoute('/v1/leases', LeaseRequest, LeaseResponse, 80 * KIB)
-CHUNKS = PeerRoute(
-    '/v1/chunks', ChunksRequest, FrameStream, 256 * KIB, PeerPool.DATA
-)
-PARTS = PeerRoute(
-    '/v1/parts', PartsRequest, FrameStream, 256 * KIB, PeerPool.DATA
-)
-COMPARE = PeerRoute(
-    '/v1/compare', CompareRequest, FrameStream, 4 * KIB, PeerPool.DATA
+BLOCK = PeerRoute(
+    '/v1/block', BlockRequest, FrameStream, 4 * KIB, PeerPool.DATA
 )
 
 PEER_ROUTES: dict[str, PeerRoute[Any, Any]] = {

@@ -5,32 +5,19 @@ import contextlib
 import email.utils
 import logging
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Protocol
 
 import msgspec
 
 from glance_geo.core import errors
+from glance_geo.core.rates import SmoothedRate
 from glance_geo.core.records import stability_rounds, validation, vectors
 from glance_geo.core.records.record import Context
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.topology import Address, NodeName, node_name
-from glance_geo.core.transfer.encoding import (
-    LinkEstimate,
-    choose_encoding,
-    level_for,
-    reference_seconds,
-)
-from glance_geo.core.transfer.priority import Priority
-from glance_geo.core.transfer.requests import (
-    Comparison,
-    ComparisonRequest,
-    DeltaOffer,
-    FirstRequest,
-    PositionedNames,
-    SwarmInfo,
-)
+from glance_geo.core.transfer import blocks
 from glance_geo.core.user_messages import shorten
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
@@ -40,27 +27,22 @@ from glance_geo.replication.pki.tls import (
     is_expiry_error,
 )
 from glance_geo.replication.rpc import framing, messages
-from glance_geo.replication.rpc.framing import ChunkFrameReader
 from glance_geo.replication.rpc.limits import MinimumRatePolicy
 from glance_geo.replication.rpc.messages import (
-    ChunksRequest,
-    CompareRequest,
-    CompareResponse,
+    BlockRequest,
+    BlockResponse,
     DigestRequest,
     DigestResponse,
     Empty,
     FrameStream,
     ImageRequest,
     Notification,
-    PartsRequest,
     PeerRoute,
     RangesRequest,
     Request,
     Response,
     RoundMessage,
-    SeedingLogPage,
     StatesRequest,
-    SwarmSize,
 )
 from glance_geo.replication.rpc.transport import (
     HTTPSTransport,
@@ -84,6 +66,8 @@ _UNRESPONSIVE_SECONDS = 60.0
 # Maximum size in bytes of an error response or an ignored response body.
 _TEXT_MAXIMUM = 64 * 1024
 _TEXT_SHOWN = 500
+# Smaller responses (in bytes) are too short to measure the link's rate.
+_MEASURABLE = 256 * 1024
 
 _ERRORS_BY_STATUS: dict[int, type[errors.GeoError]] = {
     409: errors.VectorNotCached,
@@ -91,19 +75,6 @@ _ERRORS_BY_STATUS: dict[int, type[errors.GeoError]] = {
     423: errors.TransferPaused,
 }
 _DEFAULT_PACE = MinimumRatePolicy()
-
-
-def parse_swarm_info(trailer: bytes) -> SwarmInfo:
-    """Decode the final frame of a response to a request by position.
-
-    :raises PeerMisbehaved: the frame is not a valid ``SeedingLogPage``
-    """
-    page = messages.decode(
-        trailer,
-        SeedingLogPage,
-        "the peer's list of chunks sent to other nodes",
-    )
-    return SwarmInfo(page.given, page.seen, page.work_us / 1e6)
 
 
 def _clock_offset(date_header: str | None, now: float) -> int | None:
@@ -180,7 +151,6 @@ class PeerClient:
         expired peer certificate
     :ivar rtt: round-trip time in seconds, including minimal processing; None
         before the first request
-    :ivar link: the measurements from which the encoding is chosen
     """
 
     def __init__(
@@ -207,7 +177,7 @@ class PeerClient:
         self._clock = clock
         self._directory = directory
         self._rtt_samples: tuple[float, ...] = ()
-        self.link = LinkEstimate()
+        self._rate = SmoothedRate()
         self._failed_at = self._outage_began = -math.inf
         self._peer_vector = PeerVectorCache()
 
@@ -227,7 +197,7 @@ class PeerClient:
         """The smoothed download rate in bytes per second; None before the
         first measurement.
         """
-        return self.link.rate
+        return self._rate.value or None
 
     @property
     def certificate_days_left(self) -> int | None:
@@ -428,169 +398,24 @@ class PeerClient:
             body, route.response, f"the peer's response to {route.path}"
         )
 
-    @contextmanager
-    def chunks(
+    def block(
         self,
-        image: str,
-        manifest: bytes,
-        names: Sequence[bytes],
-        priority: Priority = Priority.READ,
-    ) -> Iterator[ChunkFrameReader]:
-        """Request chunks of an image, and yield an iterator over their data.
+        request: BlockRequest,
+        size: int = blocks.MAX_ROOT_BYTES,
+        on_received: Callable[[int], None] = lambda length: None,
+    ) -> BlockResponse:
+        """Request chunks of a block. The caller must verify them.
 
-        There is one item per name, in order. An empty item means that the peer
-        did not send that chunk. There are no items if the peer has deferred
-        the request, which ``DeltaOffer.may_defer`` allows.
-
-        :param names: hashes of the chunks
-        :raises DeltaUnusable: a delta cannot be decoded; request the
-            remaining chunks without delta bases
+        :param size: the bytes of data that the response may contain
+        :param on_received: called with the length of each piece of the
+            response as it arrives; may raise an exception to abort it
         """
-        offer = DeltaOffer()
-        request: ChunksRequest | PartsRequest
-        if isinstance(names, PositionedNames):
-            encoding = choose_encoding(
-                self.rate,
-                names.policy,
-                priority,
-                self.link.cpu_speed(self._clock.monotonic()),
-            )
-            level = encoding.level
-            if encoding.deltas:
-                offer = names.offer(encoding)
-            request = PartsRequest(
-                image=image,
-                manifest=manifest,
-                purpose=priority.value,
-                # Without ``once``, the peer is downloading the image too and
-                # serves several nodes, so limit its compression effort.
-                level=level if names.once else min(framing.LEVEL, level),
-                places=dict(names.positions),
-                most=names.limit,
-                seen=names.seen,
-                without=sorted(names.excluded_nodes)
-                if names.once and names.seen is not None
-                else None,
-                bases=[(base.image, base.manifest) for base in offer.bases]
-                or None,
-                stored=encoding.stored,
-                inflate=encoding.inflate and bool(offer.bases),
-                may_defer=offer.may_defer,
-            )
-        else:
-            request = ChunksRequest(
-                image=image,
-                manifest=manifest,
-                purpose=priority.value,
-                level=level_for(self.rate),
-                names=list(names),
-            )
-        cpu_before = self._clock.thread_time()
-        with self._request_chunks(request, len(names)) as frames:
-            yield (reader := ChunkFrameReader(frames, offer.bases))
-            if frames.last is None or (offer.may_defer and not frames.count):
-                return
-            if frames.count < len(names):
-                raise errors.PeerMisbehaved(
-                    f'{self.label} returned {frames.count} chunks, but '
-                    f'{len(names)} were requested'
-                )
-            if not (isinstance(names, PositionedNames) and frames.last):
-                return
-            names.on_swarm_info(swarm_info := parse_swarm_info(frames.last))
-        if reader.chunk_bytes and not frames.is_stored:
-            self.link.record_work(
-                reference_seconds(
-                    request.level,
-                    reader.chunk_bytes,
-                    bool(offer.bases),
-                    reader.inflated_bytes,
-                ),
-                max(
-                    swarm_info.work_seconds,
-                    self._clock.thread_time() - cpu_before,
-                ),
-                self._clock.monotonic(),
-            )
-
-    def compare(self, request: ComparisonRequest) -> Comparison:
-        """Ask the peer which images are useful as delta bases for an image."""
-        with self._frames(
-            messages.COMPARE,
-            CompareRequest(
-                image=request.image,
-                manifest=request.manifest,
-                purpose=request.priority.value,
-                candidates=list(request.candidates),
-            ),
-            framing.REQUEST_MAXIMUM,
-            max_frames=0,
-        ) as frames:
-            list(frames)  # The response consists of its trailer.
-        response = messages.decode(
-            frames.last or b'', CompareResponse, "the peer's image comparison"
-        )
-        if max(response.similar or [-1]) >= len(request.candidates):
-            raise errors.PeerMisbehaved(
-                f'{self.label} selected a delta base that was not offered'
-            )
-        return Comparison(response.similar, response.layout(), frames.received)
-
-    @contextmanager
-    def first_request(
-        self, request: FirstRequest
-    ) -> Iterator[framing.FrameReader]:
-        """Start reading an image from the peer with a single round trip.
-
-        The context manager yields a reader over the response, which contains
-        the part of the image's manifest needed to start, followed by the first
-        chunks.
-
-        :param request: the image, the byte range to read, and the maximum
-            number of chunks to send
-        """
-        with self._request_chunks(
-            PartsRequest(
-                image=request.image,
-                manifest=request.manifest,
-                purpose=request.priority.value,
-                level=level_for(self.rate),
-                start=request.start,
-                stop=request.stop,
-                most=request.limit,
-            ),
-            request.limit + 2,
-        ) as frames:
-            yield frames
-            if frames.last:
-                request.on_swarm_size(
-                    messages.decode(
-                        frames.last,
-                        SwarmSize,
-                        "the peer's count of other downloading nodes",
-                    ).others
-                )
-
-    @contextmanager
-    def _request_chunks(
-        self, request: ChunksRequest | PartsRequest, max_frames: int
-    ) -> Iterator[framing.FrameReader]:
-        by_name = isinstance(request, ChunksRequest)
-        route: PeerRoute[Any, FrameStream] = (
-            messages.CHUNKS if by_name else messages.PARTS
-        )
-        with self._frames(route, request, framing.BLOB_MAXIMUM) as frames:
-            frames.max_frames = max_frames
-            frames.accepts_stored = (
-                isinstance(request, PartsRequest) and request.stored
-            )
-            started_at, before = self._clock.monotonic(), self.bytes_received
-            yield frames
-            self.link.record_transfer(
-                self.bytes_received - before,
-                self._clock.monotonic() - started_at,
-                isinstance(request, PartsRequest) and bool(request.bases),
-            )
+        started_at = self._clock.monotonic()
+        with self._request(messages.BLOCK, request) as response:
+            body = self._body(response, size + _TEXT_MAXIMUM, on_received)
+        if len(body) >= _MEASURABLE:
+            self._rate.add(len(body), self._clock.monotonic() - started_at)
+        return messages.decode(body, BlockResponse, "the peer's block")
 
     def get_site_status(self) -> bytes:
         """Return the peer's copy of this site's membership record, encoded.
@@ -693,7 +518,7 @@ class PeerClient:
             path,
             response.nbytes,
             seconds,
-            '' if frames is None else f'; records or chunks: {frames}',
+            '' if frames is None else f'; records: {frames}',
         )
 
     def _check_identity(self, certificate: Certificate) -> None:
@@ -763,21 +588,25 @@ class PeerClient:
             yield piece
 
     def _body(
-        self, response: _Response, maximum: int = framing.RECORD_MAXIMUM
+        self,
+        response: _Response,
+        maximum: int = framing.RECORD_MAXIMUM,
+        on_received: Callable[[int], None] = lambda length: None,
     ) -> bytes:
         """Read a raw response body, without decompressing it.
 
         :raises PeerMisbehaved: the body is longer than ``maximum`` bytes
         """
-        body = bytearray()
+        pieces = []
         for piece in self._pieces(response):
-            body += piece
-            if len(body) > maximum:
+            pieces.append(piece)
+            on_received(len(piece))
+            if response.nbytes > maximum:
                 raise errors.PeerMisbehaved(
                     f'site {self.site}: the response is too long; the limit '
                     f'is {maximum} bytes'
                 )
-        return bytes(body)
+        return b''.join(pieces)
 
 
 def direct_client(

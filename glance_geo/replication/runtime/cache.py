@@ -108,6 +108,11 @@ class ExpiringCache(Generic[Key, Value]):
         with self._lock:
             return key in self._entries
 
+    def __bool__(self) -> bool:
+        """Return False if the cache is empty."""
+        with self._lock:
+            return bool(self._entries)
+
     def _use(self, key: Key) -> Value | None:
         value = self._entries.get(key)
         if value is not None:

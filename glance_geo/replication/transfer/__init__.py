@@ -1,18 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Transfer image chunks between nodes.
+"""Transfers image data between nodes, in blocks.
 
-This package adds threads, network requests and storage to the scheduling
-algorithms of the core package. A provider is a node from which chunks can be
-downloaded.
+This package adds threads, network requests and storage to the algorithms in
+``core.transfer``. A remote read passes through ``fetcher``, ``dispatcher``
+(which asks ``core.transfer.schedule``), ``requester``, the other node's
+``api.block_server``, and ``sink``.
 
-- ``fetcher``: the entry point; downloads chunks into the store or into memory
-- ``download``: the state of each image's download, and its running requests
-- ``sources``: requests to providers, and verification of their responses
-- ``writer``: stores received chunks in batches
-- ``manifest_index``: looks up chunks by position or by byte offset
-- ``delta``: finds similar local images for delta compression
-- ``local_image``: reads byte ranges of those images
-- ``seeder``: a sender's state about the images that peers download
+- ``fetcher``: turns reads and pulls into demands for chunks
+- ``dispatcher``: runs the requests of all downloads
+- ``requester``: requests one block, and verifies the response
+- ``sink``: stores received chunks, or keeps them in memory on a full store
+- ``sources``: the nodes that may have an image
+- ``manifest_index``: looks up the blocks of a manifest
+- ``bases``: finds the local images that can serve as delta bases
+- ``encoder``: encodes the blocks of one image, in a child process
+- ``encodings``: starts the encoder, and finds its results
+- ``block_cache``: keeps encoded blocks on disk
+- ``local_image``: reads byte ranges of a stored image
 - ``throttle``: bandwidth limits and paused transfers
 - ``stats``: statistics and log messages of downloads and reads
 """

@@ -15,7 +15,7 @@ import cachetools
 
 from glance_geo.core.rates import RateMeter
 from glance_geo.core.status import ReadsStatus
-from glance_geo.core.transfer.encoding import EncodingName
+from glance_geo.core.transfer.blocks import EncodingName, ImageData
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.stats import TransferStats, decode_read_report
 from glance_geo.replication.runtime.clock import Clock
@@ -140,7 +140,7 @@ class TransferTracker:
     def __init__(self, clock: Clock):
         self._clock = clock
         self._lock = threading.Lock()
-        self._images: cachetools.TTLCache[bytes, _Image] = cachetools.TTLCache(
+        self._images = cachetools.TTLCache[ImageData, _Image](
             _MAX_IMAGES, _MAX_IDLE_SECONDS, clock.monotonic
         )
         # The active downloads, by (image, purpose).
@@ -168,11 +168,11 @@ class TransferTracker:
         The context value is a callback. Call it with (bytes on the network,
         bytes of uncompressed image data, encoding) whenever data arrives.
         """
-        label = _PURPOSE_LABELS[priority]
+        key, label = ImageData(image, manifest), _PURPOSE_LABELS[priority]
         with self._lock:
             # Storing the entry again postpones its expiry.
-            stats = self._images.get(manifest) or _Image()
-            self._images[manifest] = stats
+            stats = self._images.get(key) or _Image()
+            self._images[key] = stats
             source_stats = stats.sources[source]
             fetch = self._fetches.get((image, label)) or self._begin(
                 image, label
@@ -212,13 +212,14 @@ class TransferTracker:
                 source_stats.open_requests -= 1
                 fetch.open_requests -= 1
 
-    def get_stats(self, manifest: bytes) -> TransferStats | None:
-        """Return the download statistics for a manifest hash, or None if there
-        are none.
+    def get_stats(self, image: str, manifest: bytes) -> TransferStats | None:
+        """Return the download statistics of an image, or None.
+
+        :param image: the image ID in the location of the data
         """
         now = self._clock.monotonic()
         with self._lock:
-            stats = self._images.get(manifest)
+            stats = self._images.get(ImageData(image, manifest))
             if stats is None:
                 return None
             rates = {

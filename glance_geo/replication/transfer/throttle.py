@@ -5,50 +5,21 @@ This module adds locking, blocking waits, time-of-day schedules and counters to
 the token buckets in ``core.transfer.token_bucket``.
 """
 
-import contextlib
-import dataclasses
 import datetime
-import math
 import threading
 from collections import Counter
-from collections.abc import (
-    Callable,
-    Generator,
-    Iterable,
-    Iterator,
-    Mapping,
-    Sequence,
-)
-from contextlib import AbstractContextManager
-from typing import Any, NamedTuple, TypeVar
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.chunker import AVERAGE
-from glance_geo.core.images.compression import Payload
 from glance_geo.core.interfaces.records import LocalState
-from glance_geo.core.interfaces.sources import (
-    Batches,
-    ChunkProvider,
-    batches_of,
-)
 from glance_geo.core.status import (
     TrafficStatus,
     TransferPause,
     TransfersStatus,
 )
-from glance_geo.core.transfer.encoding import (
-    EncodingMode,
-    EncodingName,
-    LinkPolicy,
-)
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.rates import RateSchedule
-from glance_geo.core.transfer.requests import (
-    Comparison,
-    ComparisonRequest,
-    FirstRequest,
-    PositionedNames,
-)
 from glance_geo.core.transfer.token_bucket import Ticket, TokenBuckets
 from glance_geo.replication.rpc.local_messages import (
     PauseRequest,
@@ -74,12 +45,10 @@ FAILURES: dict[type[errors.GeoError], str] = {
     errors.Unreachable: 'unreachable',
     errors.PeerRefused: 'refused',
     errors.PeerMisbehaved: 'invalid',
+    errors.ChunkCorrupt: 'invalid',
 }
 # How often to check whether another time window of a limit applies.
 _REFRESH_SECONDS = 5.0
-# Maximum wait for bandwidth when the caller can switch to another provider or
-# to other chunks.
-_ACQUIRE_TIMEOUT_SECONDS = 2.0
 
 
 class Pauses:
@@ -327,25 +296,19 @@ class RateLimiter:
             }
 
     def acquire(
-        self,
-        ticket: Ticket,
-        nbytes: int,
-        check_cancelled: Callable[[], None],
-        timeout: float = float('inf'),
+        self, ticket: Ticket, nbytes: int, check_cancelled: Callable[[], None]
     ) -> int:
         """Block until the rate limiter grants bandwidth.
 
         :param check_cancelled: called before each attempt; raises to abort the
             wait
-        :param timeout: maximum wait in seconds
-        :returns: bytes granted, at most ``nbytes``; 0 after a timeout
+        :returns: bytes granted, at most ``nbytes``
         :raises Unreachable: the agent is shutting down
         """
-        deadline = self._clock.monotonic() + timeout
         while True:
             check_cancelled()
             granted, seconds = self.try_acquire(ticket, nbytes)
-            if granted or self._clock.monotonic() >= deadline:
+            if granted:
                 return granted
             self.record_wait(ticket, seconds)
             if self._clock.wait(self._stopped, seconds):
@@ -447,292 +410,16 @@ def _by_site(
     return by_site
 
 
-_Frame = TypeVar('_Frame', bound=Payload)
-
-
-class _MeteredBatches(Batches[_Frame]):
-    def __init__(self, batches: Iterator[Sequence[_Frame]]):
-        self._batches = batches
-
-    def batches(self) -> Iterator[Sequence[_Frame]]:
-        return self._batches
-
-
-class _Exchange(NamedTuple):
-    """One call to a ``MeteredProvider``.
-
-    :ivar ticket: None if no bandwidth limit applies
-    """
-
-    image: str
-    manifest: bytes
-    priority: Priority
-    ticket: Ticket | None
-
-
-class MeteredProvider:
-    """Wraps a chunk provider to count its traffic, and to enforce bandwidth
-    limits and pauses.
-
-    Each request asks only for as many chunks as the rate limiter has granted.
-    A transfer that waits for bandwidth therefore holds no connection, and no
-    thread on the other node. If a response is larger than the grant, it is
-    read more slowly, and TCP flow control throttles the sender.
-
-    :param site: the provider's site, which selects the bandwidth limit; None
-        if the provider is exempt from limits and pauses
-    :param mode: the operator's choice of encoding
-    """
-
-    def __init__(
-        self,
-        provider: ChunkProvider,
-        site: str | None,
-        limiter: RateLimiter,
-        tracker: TransferTracker,
-        mode: EncodingMode = EncodingMode.AUTO,
-    ):
-        self._mode = mode
-        self._provider = provider
-        self._site = site
-        self._limiter = limiter
-        self._tracker = tracker
-
-    @property
-    def label(self) -> str:
-        return self._provider.label
-
-    @contextlib.contextmanager
-    def chunks(
-        self,
-        image: str,
-        manifest: bytes,
-        names: Sequence[bytes],
-        priority: Priority = Priority.READ,
-    ) -> Iterator[Iterable[Payload]]:
-        """Download chunks from the provider within the bandwidth limits.
-
-        :param names: hashes of the chunks
-        :returns: a context manager that yields the chunks' contents in the
-            order of ``names``, with b'' for a chunk that was not sent
-        :raises TransferPaused: an operator has paused this image or site
-        """
-        with self._open(image, manifest, priority) as exchange:
-            batches = (
-                self._scheduled_frames(exchange, names)
-                if isinstance(names, PositionedNames)
-                else self._all_frames(exchange, names)
-            )
-            with contextlib.closing(batches):
-                yield _MeteredBatches(batches)
-
-    @contextlib.contextmanager
-    def first_request(
-        self, request: FirstRequest
-    ) -> Iterator[Iterable[bytes]]:
-        """Start reading an image in one round trip, within bandwidth limits.
-
-        :param request: identifies the image and the byte range to read
-        :returns: a context manager that yields the pieces of the manifest that
-            the read needs first, followed by the first chunks
-        """
-        with self._open(
-            request.image, request.manifest, request.priority
-        ) as exchange:
-            granted = self._acquire(exchange, (request.limit + 2) * AVERAGE)
-            with self._receive(
-                exchange, self._provider.first_request(request), granted
-            ) as batches:
-                yield _MeteredBatches(batches)
-
-    def compare(self, request: ComparisonRequest) -> Comparison:
-        """Ask for delta bases, and charge the response to the limits."""
-        with self._open(
-            request.image, request.manifest, request.priority
-        ) as exchange:
-            self._check_paused(exchange)
-            comparison = self._provider.compare(request)
-            if exchange.ticket is not None:
-                self._limiter.record_bytes(exchange.ticket, comparison.size, 0)
-            return comparison
-
-    @contextlib.contextmanager
-    def _open(
-        self, image: str, manifest: bytes, priority: Priority
-    ) -> Iterator[_Exchange]:
-        """Hold a ticket of the rate limiter, and count a failure of the
-        enclosed block.
-        """
-        if self._site is None:
-            yield _Exchange(image, manifest, priority, None)
-            return
-        ticket = self._limiter.create_ticket(self._site, priority, image)
-        try:
-            yield _Exchange(image, manifest, priority, ticket)
-        except errors.GeoError as error:
-            # Includes errors of the caller, which verifies the chunks.
-            self._limiter.record_failure(self._site, error)
-            raise
-        finally:
-            self._limiter.release(ticket)
-
-    def _scheduled_frames(
-        self, exchange: _Exchange, names: PositionedNames
-    ) -> Generator[Sequence[Payload], None, None]:
-        """Yield only the chunks that the bandwidth limit allows now.
-
-        The scheduler requests the rest again, possibly from another provider.
-        Returning early frees the thread for other requests.
-        """
-        self._check_paused(exchange)
-        # A poll for new chunks names none, and needs almost no bandwidth.
-        granted = nbytes = min(names.limit, len(names)) * AVERAGE
-        if exchange.ticket is not None and nbytes:
-            granted, _ = self._limiter.try_acquire(exchange.ticket, nbytes)
-        if granted < nbytes:
-            names.on_throttled()
-            granted = granted or self._acquire(
-                exchange, nbytes, _ACQUIRE_TIMEOUT_SECONDS
-            )
-            if not granted:
-                return
-        limit = min(names.limit, max(1, granted // AVERAGE))
-        request: Sequence[bytes] = (
-            names[:limit]
-            if names.is_by_name
-            else dataclasses.replace(names, limit=limit, policy=self._policy())
-        )
-        received = 0
-        # Empty frames are held back until a chunk follows: those after the
-        # limit do not mean that the provider lacks the chunks.
-        held: list[Payload] = []
-        with self._request(exchange, request, granted) as batches:
-            for batch in batches:
-                sent = [at for at, data in enumerate(batch, len(held)) if data]
-                held += batch
-                if sent:
-                    received += len(sent)
-                    yield held[: sent[-1] + 1]
-                    del held[: sent[-1] + 1]
-            # Do this inside the block: the end of the response refers the
-            # caller to other nodes for some of the skipped chunks.
-            if held and received < limit:
-                yield held
-
-    def _policy(self) -> LinkPolicy:
-        if self._site is None:
-            return LinkPolicy()
-        return LinkPolicy(self._mode, self._limiter.current_limit(self._site))
-
-    def _all_frames(
-        self, exchange: _Exchange, names: Sequence[bytes]
-    ) -> Generator[Sequence[Payload], None, None]:
-        """Yield all chunks, in as many requests as the limit requires."""
-        while names:
-            granted = self._acquire(exchange, len(names) * AVERAGE)
-            batch = names[: max(1, granted // AVERAGE)]
-            received = 0
-            with self._request(exchange, batch, granted) as batches:
-                for chunks in batches:
-                    received += len(chunks)
-                    yield chunks
-            if received < len(batch):
-                return
-            names = names[len(batch) :]
-
-    def _request(
-        self, exchange: _Exchange, names: Sequence[bytes], granted: int
-    ) -> AbstractContextManager[Iterator[Sequence[Payload]]]:
-        response = self._provider.chunks(
-            exchange.image, exchange.manifest, names, exchange.priority
-        )
-        return self._receive(exchange, response, granted)
-
-    @contextlib.contextmanager
-    def _receive(
-        self,
-        exchange: _Exchange,
-        response: AbstractContextManager[Iterable[_Frame]],
-        granted: int,
-    ) -> Iterator[Iterator[Sequence[_Frame]]]:
-        """Open a response, for which ``granted`` bytes are already granted."""
-        source = self.label.removeprefix('site ').removeprefix('node ')
-        with (
-            self._tracker.track_request(
-                exchange.image, exchange.manifest, source, exchange.priority
-            ) as on_received,
-            response as frames,
-            contextlib.closing(
-                self._meter(exchange, frames, granted, on_received)
-            ) as metered,
-        ):
-            yield metered
-
-    def _meter(
-        self,
-        exchange: _Exchange,
-        frames: Iterable[_Frame],
-        granted: int,
-        on_received: Callable[[int, int, EncodingName | None], None],
-    ) -> Generator[Sequence[_Frame], None, None]:
-        """Count and yield the frames, waiting for more bandwidth when they
-        exceed the grant.
-        """
-        size = 0
-
-        def count(data_bytes: int) -> None:
-            nonlocal size
-            # Count the compressed size, if the provider reports it.
-            added = getattr(frames, 'received', size + data_bytes) - size
-            size += added
-            on_received(added, data_bytes, getattr(frames, 'encoding', None))
-            # A response can outlast the window in which monitoring computes
-            # rates, so the link's counter cannot wait for its end.
-            if exchange.ticket is not None:
-                self._limiter.record_bytes(exchange.ticket, added, added)
-
-        try:
-            for batch in batches_of(frames):
-                count(sum(map(len, batch)))
-                self._check_paused(exchange)
-                while size > granted:
-                    granted += self._acquire(exchange, size - granted)
-                yield batch
-            count(0)
-        finally:
-            if exchange.ticket is not None:
-                # Refund the unused part of the grant, or charge the excess.
-                self._limiter.record_bytes(exchange.ticket, 0, granted - size)
-
-    def _check_paused(self, exchange: _Exchange) -> None:
-        if self._site is not None:
-            self._limiter.pauses.check(self._site, exchange.image)
-
-    def _acquire(
-        self, exchange: _Exchange, nbytes: int, timeout: float = math.inf
-    ) -> int:
-        if exchange.ticket is None:
-            return nbytes
-        return self._limiter.acquire(
-            exchange.ticket,
-            nbytes,
-            lambda: self._check_paused(exchange),
-            timeout,
-        )
-
-
 class Traffic:
     """The bandwidth limits, paused transfers and traffic statistics of one
     node.
 
     Incoming and outgoing traffic have separate limiters, because links are
-    full duplex.
+    full duplex. Traffic within a site is not limited.
 
-    :param site: this node's site; traffic within the site is not limited
     :param notify_nodes: asks the other nodes of the site to reload the pauses
     :param total_rate: the limit for all other sites together
     :param site_rates: the limit for each site, by name
-    :param encoding: the encoding of downloads from other sites
     :ivar incoming: the rate limiter for received chunks
     :ivar outgoing: the rate limiter for sent chunks
     :ivar tracker: download statistics for each image
@@ -741,15 +428,11 @@ class Traffic:
     def __init__(
         self,
         clock: Clock,
-        site: str,
         local_state: LocalState,
         notify_nodes: Callable[[], object],
         total_rate: RateSchedule,
         site_rates: Mapping[str, RateSchedule],
-        encoding: EncodingMode = EncodingMode.AUTO,
     ):
-        self._encoding = encoding
-        self._site = site
         self._notify_nodes = notify_nodes
         self.pauses = Pauses(clock, local_state)
         rates = {NODE: total_rate, **site_rates}
@@ -772,18 +455,6 @@ class Traffic:
     def stop(self) -> None:
         """Abort the downloads that are waiting for bandwidth, at shutdown."""
         self.incoming.stop()
-
-    def limited(self, provider: ChunkProvider, site: str) -> ChunkProvider:
-        """Wrap a provider at ``site`` to count its traffic and enforce limits
-        and pauses.
-
-        A provider at this node's own site is only counted.
-        """
-        if site == self._site:
-            return MeteredProvider(provider, None, self.incoming, self.tracker)
-        return MeteredProvider(
-            provider, site, self.incoming, self.tracker, self._encoding
-        )
 
     def reload_pauses(self) -> None:
         """Reload the paused transfers, which another node of the site may have

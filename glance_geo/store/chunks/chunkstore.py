@@ -59,6 +59,11 @@ class ChunkStore(StoreState):
         self.index.close_idle()  # Some servers fork now without running hooks.
 
     # -- reading ----------------------------------------------------------
+    @property
+    def cache_directory(self) -> str:
+        """The directory of the agent's cache of encoded blocks."""
+        return str(self.path / 'encoded')
+
     def view(self, images: Collection[str], manifest: bytes) -> LocalChunkView:
         """Return a reader for the locally stored chunks of one image.
 

@@ -52,6 +52,14 @@ class _NullView:
     def load_stored(self, names: Sequence[bytes]) -> dict[bytes, StoredChunk]:
         return {}
 
+    def locate(self, names: Iterable[bytes]) -> dict[bytes, Any]:
+        return {}
+
+    def load_unverified(
+        self, locations: Mapping[bytes, Any]
+    ) -> dict[bytes, StoredChunk]:
+        return {}
+
     def read(self, name: bytes) -> bytes:
         raise errors.ChunkMissing(
             f'chunk {name.hex()} is not stored on this node'
@@ -87,6 +95,7 @@ class NullChunkStore:
     """
 
     limit = 0
+    cache_directory = None
 
     def view(self, images: Collection[str], manifest: bytes) -> ChunkView:
         return _NullView()

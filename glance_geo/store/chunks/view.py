@@ -132,6 +132,23 @@ class LocalChunkView:
             for name, location, stored, _ in self._read_all(names)
         }
 
+    def load_unverified(
+        self, locations: Mapping[bytes, ChunkLocation]
+    ) -> dict[bytes, StoredChunk]:
+        """Read chunks for a node that verifies them; omit unreadable ones.
+
+        :param locations: entries of the result of ``locate``
+        """
+        chunks = {
+            name: StoredChunk(location.codec, bytes(stored), location.raw)
+            for name, location, stored in self._read_stored(locations)
+            # Only its content tells whether a chunk must be hidden.
+            if len(stored) == location.stored
+            and not manifest.has_root_length(location.raw)
+        }
+        unread = [name for name in locations if name not in chunks]
+        return chunks | self.load_stored(unread) if unread else chunks
+
     def load_located(
         self, locations: Mapping[bytes, ChunkLocation]
     ) -> dict[bytes, Data]:
@@ -162,9 +179,9 @@ class LocalChunkView:
     def _is_hidden(self, name: bytes, data: Data) -> bool:
         return manifest.is_root(data) and name != self._name
 
-    def _read_intact(
+    def _read_stored(
         self, locations: Mapping[bytes, ChunkLocation]
-    ) -> Iterator[_Verified]:
+    ) -> Iterator[tuple[bytes, ChunkLocation, Data]]:
         for run in _runs(locations):
             first, last = run[0][1], run[-1][1]
             length = last.offset + last.stored - first.offset
@@ -176,15 +193,20 @@ class LocalChunkView:
                 continue
             for name, location in run:
                 offset = location.offset - first.offset
-                stored = block[offset : offset + location.stored]
-                try:
-                    data = compression.unpack(
-                        name, location.codec, stored, location.raw
-                    )
-                except errors.ChunkCorrupt:
-                    continue
-                if not self._is_hidden(name, data):
-                    yield name, location, stored, data
+                yield name, location, block[offset : offset + location.stored]
+
+    def _read_intact(
+        self, locations: Mapping[bytes, ChunkLocation]
+    ) -> Iterator[_Verified]:
+        for name, location, stored in self._read_stored(locations):
+            try:
+                data = compression.unpack(
+                    name, location.codec, stored, location.raw
+                )
+            except errors.ChunkCorrupt:
+                continue
+            if not self._is_hidden(name, data):
+                yield name, location, stored, data
 
     def _read_or_quarantine(
         self, name: bytes, location: ChunkLocation
