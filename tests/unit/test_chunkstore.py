@@ -3,6 +3,7 @@
 
 import hashlib
 import io
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
@@ -15,6 +16,7 @@ from glance_geo.store import download
 from glance_geo.store.body import SizeMismatch
 from glance_geo.store.chunks import consistency, packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
+from glance_geo.store.chunks.view import LocalChunkView
 from glance_geo.store.upload import upload
 from tests.support import chunks
 from tests.support.chunks import IMAGE, OTHER, data_of, get, put
@@ -243,11 +245,26 @@ def test_a_pure_python_chunker_is_refused(tmp_path, monkeypatch):
         ChunkStore(tmp_path / 'c')
 
 
-def test_reader_with_missing_chunks_reads_ahead(store, source):
-    """Fetching one window at a time would cost a round trip for each."""
-    data = data_of(8_000_000, holes=False)
-    assert get(store, put(source.origin, data), source=source) == data
-    assert max(source.requests) > 60 and len(source.requests) < 10
+def test_a_remote_read_makes_one_call_per_block(store, source, monkeypatch):
+    monkeypatch.setattr(download, '_REPORT_SECONDS', -1.0)
+    data = data_of(24_000_000, holes=False)
+    stored = put(source.origin, data)
+    view = source.origin.view([IMAGE], stored.manifest)
+    segments = [view.segment(ref) for ref in view.manifest().segments]
+    blocks = sum(-(-len(extents) // 64) for extents in segments)
+    locate, looked_up = LocalChunkView.locate, Counter()
+
+    def count(view, names):
+        names = list(names)
+        if view._store is store:
+            looked_up.update(names)
+        return locate(view, names)
+
+    monkeypatch.setattr(LocalChunkView, 'locate', count)
+    assert get(store, stored, source=source) == data
+    # The manifest's root and segments, and the very first chunk, are extra.
+    assert len(source.requests) == blocks + len(segments) + 2
+    assert max(looked_up.values()) == 2  # before and after the download
 
 
 def test_p2_read_continues_if_progress_reports_fail(
@@ -255,13 +272,14 @@ def test_p2_read_continues_if_progress_reports_fail(
 ):
     monkeypatch.setattr(download, '_REPORT_SECONDS', -1.0)
     data = data_of(8_000_000, holes=False)
-    failed_reports = []
+    put(store, data[1_000_000:], image=OTHER)
+    copy, failed_reports = source.ensure, []
 
     def ensure(image_id, manifest, names, reading=None):
         if not names:
             failed_reports.append(reading)
             raise errors.ImageDataUnavailable('no agent')
-        return source.origin.view([IMAGE], manifest).load(names)[0]
+        return copy(image_id, manifest, names)
 
     source.ensure = ensure
     assert get(store, put(source.origin, data), source=source) == data

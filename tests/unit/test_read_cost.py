@@ -6,11 +6,11 @@ from unittest import mock
 import pytest
 
 from glance_geo.core.images import compression
-from glance_geo.store.chunks import packs
+from glance_geo.store.chunks import decoded_blocks, packs
 from glance_geo.store.chunks.view import LocalChunkView
 from glance_geo.store.download import ImageReader, NoSource
 from tests.support import chunks
-from tests.support.chunks import IMAGE, get, put
+from tests.support.chunks import IMAGE, OTHER, get, put
 
 store = chunks.store  # a fixture
 
@@ -47,6 +47,40 @@ def test_download_works_in_batches(store, rng, spy):
     assert len(queries) <= 24
     assert len(reads) <= 40
     assert len(unpacked) == chunk_count
+
+
+def test_concurrent_readers_share_the_decoding(store, rng, spy):
+    data = rng.randbytes(16 * MIB)
+    stored = put(store, data)
+    _, chunk_count, _ = store.view([IMAGE], stored.manifest).chunk_counts()
+    streams = [open_stream(store, stored) for _ in range(8)]
+    unpacked = spy(compression, 'unpack')
+    pieces = list(zip(*streams, strict=True))
+    assert all(b''.join(read) == data for read in zip(*pieces, strict=True))
+    assert len(unpacked) <= chunk_count
+    assert not len(store.decoded)
+
+
+def test_a_paused_reader_holds_few_blocks(store, rng, monkeypatch):
+    monkeypatch.setattr(decoded_blocks, '_CAPACITY', 2)
+    data = rng.randbytes(16 * MIB)
+    stored = put(store, data)
+    paused, abandoned = (open_stream(store, stored) for _ in range(2))
+    assert get(store, stored) == data
+    assert len(store.decoded) == 2
+    assert b''.join(paused) == data
+    del abandoned
+    assert not len(store.decoded)
+
+
+def test_p7_readers_of_different_images_share_nothing(store, rng):
+    data = rng.randbytes(8 * MIB)
+    stored = put(store, data)
+    assert put(store, data, OTHER).manifest == stored.manifest
+    paused = open_stream(store, stored)
+    assert get(store, stored, image=OTHER) == data
+    assert not len(store.decoded)
+    assert b''.join(paused) == data
 
 
 def test_zeros_need_no_space_queries_or_copies(store, spy):

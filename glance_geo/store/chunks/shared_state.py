@@ -18,6 +18,7 @@ from glance_geo.core.images.manifest import Extent
 from glance_geo.core.placement.capacity import Capacity
 from glance_geo.store.chunks import packs
 from glance_geo.store.chunks.damaged import DamagedChunks
+from glance_geo.store.chunks.decoded_blocks import DecodedBlocks
 from glance_geo.store.chunks.directory import RESERVE, StoreDirectory
 from glance_geo.store.chunks.epochs import Epochs
 from glance_geo.store.chunks.index import ChunkIndex
@@ -104,6 +105,7 @@ class StoreState:
         self.parsed: LRUCache[tuple[list[Extent], list[int]]] = LRUCache(
             _PARSED_SEGMENTS
         )
+        self.decoded = DecodedBlocks()
 
     def close(self) -> None:
         self.open_packs.close()
