@@ -191,5 +191,6 @@ def test_bench_formats_quick():
         # The baseline uses the shaped link, not the lab's management network.
         assert read['stock_bytes'] > 1
     geo, file = (results['local']['raw'][store] for store in ('geo', 'file'))
+    assert geo['burst_seconds'] > 0 and file['burst_seconds'] > 0
     assert file['stored_bytes'] == results['sizes']['raw']
     assert 0 < geo['updated_stored_bytes'] < geo['stored_bytes']

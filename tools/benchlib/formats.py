@@ -7,12 +7,14 @@ only within a project, so the reading site starts without any of the data.
 
 import argparse
 import dataclasses
+import math
 import os
 import shutil
 import statistics
 import tempfile
 import uuid
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -52,6 +54,7 @@ _SITES = _ORIGIN, _READER = 'paris', 'rennes'
 _STORE_DIRECTORIES = {'geo': 'chunks', 'file': 'files'}
 _UNSHAPED = 'unshaped'
 _LOCAL_ROUNDS = 5
+_BURST_READERS, _BURST_ROUNDS = 8, 3
 _TIMEOUT_SECONDS = 600
 
 
@@ -88,12 +91,16 @@ class LocalRead:
     :ivar cpu_per_gb: CPU seconds of glance-api per GB
     :ivar stored_bytes: growth of the store after the upload of the image
     :ivar updated_stored_bytes: further growth after the upload of the update
+    :ivar burst_seconds: median duration of eight simultaneous downloads
+    :ivar burst_cpu_per_gb: CPU seconds of glance-api per GB that they receive
     """
 
     seconds: float
     cpu_per_gb: float
     stored_bytes: int
     updated_stored_bytes: int
+    burst_seconds: float = math.nan
+    burst_cpu_per_gb: float = math.nan
 
 
 class Project:
@@ -202,6 +209,21 @@ def _disk_bytes(directory: Path) -> int:
     return sum(path.stat().st_size for path in files)
 
 
+def _read_in_bursts(
+    lab: Lab, project: Project, image: str, size: int
+) -> tuple[float, float]:
+    """Return the seconds and the CPU seconds per GB of simultaneous reads."""
+    cpu_before = processes.cpu_seconds(lab.directory, 'glance-api')
+    sites, images = [_ORIGIN] * _BURST_READERS, [image] * _BURST_READERS
+    with ThreadPoolExecutor(_BURST_READERS) as pool:
+        seconds = statistics.median(
+            max(pool.map(project.download, sites, images))
+            for _ in range(_BURST_ROUNDS)
+        )
+    cpu = processes.cpu_seconds(lab.directory, 'glance-api') - cpu_before
+    return seconds, cpu / (_BURST_ROUNDS * _BURST_READERS * size / 1e9)
+
+
 def _read_locally(
     lab: Lab, path: Path, updated: Path, store: str
 ) -> LocalRead:
@@ -215,12 +237,14 @@ def _read_locally(
     seconds = [project.download(_ORIGIN, image) for _ in range(_LOCAL_ROUNDS)]
     cpu = processes.cpu_seconds(lab.directory, 'glance-api') - cpu_before
     gigabytes = _LOCAL_ROUNDS * path.stat().st_size / 1e9
+    burst = _read_in_bursts(lab, project, image, path.stat().st_size)
     project.upload(updated, store)
     return LocalRead(
         statistics.median(seconds),
         cpu / gigabytes,
         bytes_with_image - bytes_before,
         _disk_bytes(directory) - bytes_with_image,
+        *burst,
     )
 
 
@@ -340,9 +364,11 @@ def table(results: dict[str, Any]) -> str:
         '',
         'Local download',
         '',
-        f'{"":22}{"MB/s":>27}{"CPU s / GB":>18}{"MB in geo store":>18}',
+        f'{"":22}{"MB/s":>27}{"CPU s / GB":>18}{"MB in geo store":>18}'
+        f'{"8 readers, seconds":>27}',
         f'{"format":12}{"MB":>10}{"geo":>9}{"file":>9}{"ratio":>9}{"geo":>9}'
-        f'{"file":>9}{"first":>9}{"update":>9}',
+        f'{"file":>9}{"first":>9}{"update":>9}'
+        f'{"geo":>9}{"file":>9}{"ratio":>9}',
     ]
     for name, stores in results['local'].items():
         geo, file = LocalRead(**stores['geo']), LocalRead(**stores['file'])
@@ -353,6 +379,8 @@ def table(results: dict[str, Any]) -> str:
             f'{geo.cpu_per_gb:9.2f}{file.cpu_per_gb:9.2f}'
             f'{geo.stored_bytes / 1e6:9.0f}'
             f'{geo.updated_stored_bytes / 1e6:9.0f}'
+            f'{geo.burst_seconds:9.2f}{file.burst_seconds:9.2f}'
+            f'{geo.burst_seconds / file.burst_seconds:9.2f}'
         )
     return '\n'.join(lines)
 
