@@ -10,6 +10,7 @@ bind = '0.0.0.0:9292'
 workers = 2
 # A worker without threads is killed when an upload outlasts ``timeout``.
 worker_class = 'gthread'
+# Keep this at twice the max_stalled_downloads of glance-api.conf, or above.
 threads = 8
 # Seconds before a worker that hangs or is still loading Glance is restarted.
 timeout = 120

@@ -11,12 +11,14 @@ from oslo_config import cfg
 
 from glance_geo.conf import agent_options, options, registration
 from glance_geo.core import errors
+from glance_geo.store.stall_limit import StallLimit
 
 if TYPE_CHECKING:
     from glance_geo.replication.rpc.local_client import LocalAgent
 
 
 _local_agents: dict[str, LocalAgent] = {}
+_stall_limits: dict[str, StallLimit] = {}
 
 
 def local_agent(conf: cfg.ConfigOpts) -> LocalAgent:
@@ -35,6 +37,15 @@ def local_agent(conf: cfg.ConfigOpts) -> LocalAgent:
             catch_up_timeout=group.unknown_image_timeout,
         )
     return _local_agents[path]
+
+
+def stall_limit(conf: cfg.ConfigOpts) -> StallLimit:
+    """Return the limit that all stores of this node's process share."""
+    registration.register(conf)
+    group = conf[options.GROUP]
+    return _stall_limits.setdefault(
+        group.agent_socket, StallLimit(group.max_stalled_downloads)
+    )
 
 
 def known_sites(conf: cfg.ConfigOpts) -> set[str]:

@@ -106,6 +106,16 @@ agent_opts = [
         'tried immediately. A download that starts during an outage waits '
         'only until the outage has lasted this long. 0 disables waiting.',
     ),
+    cfg.IntOpt(
+        'max_stalled_downloads',
+        default=4,
+        min=0,
+        help='Number of downloads in each glance-api process that may wait '
+        'for sources that do not respond. Further ones fail within seconds, '
+        'so that threads remain for local requests. Set it to half of the '
+        'threads of a process. Downloads over a working link are not '
+        'limited. 0 means no limit.',
+    ),
     cfg.StrOpt(
         'geo_fill',
         default=policy.DEFAULT_FILL,

@@ -25,6 +25,7 @@ from glance_geo.replication.rpc import local_messages
 from glance_geo.replication.rpc.messages import Empty
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader, NoSource
+from glance_geo.store.stall_limit import LimitedSource
 from glance_geo.store.upload import upload
 
 LOG = logging.getLogger(__name__)
@@ -33,7 +34,7 @@ LOG = logging.getLogger(__name__)
 def _raise_malloc_thresholds() -> None:
     """Make glibc reuse the buffers of a download.
 
-    By default, malloc returns the buffers to the kernel after a few windows,
+    By default, malloc returns the buffers to the kernel after a few blocks,
     and the resulting page faults take up to a third of the CPU time. After a
     larger block is freed, malloc keeps up to twice its size in each arena; see
     "dynamic mmap threshold" in mallopt(3). Unlike a call to ``mallopt``, this
@@ -100,7 +101,12 @@ class Store(SignedStore):
         # Imported late, because the store must work without an agent.
         from glance_geo.assembly import local
 
-        return local.chunk_source(self.conf) or NoSource()
+        agent = local.chunk_source(self.conf)
+        if agent is None:
+            return NoSource()
+        return LimitedSource(
+            agent, agent.is_stalled, local.stall_limit(self.conf)
+        )
 
     def _request_space(self) -> bool:
         """Ask the agent to free disk space; return whether it succeeded."""

@@ -137,13 +137,23 @@ class Store(SignedStore):
         chunk_size: int | None = None,
         context: Any = None,
     ) -> tuple[Iterator[bytes], int]:
-        from glance_geo.assembly import stores
+        from glance_geo.assembly import local, stores
 
         with self._reading(location.store_location.image):
             parsed = self._location_for_read(location)
             stores.check_placement(self.conf, parsed.image, parsed.cid)
-            stream, size = self._reader(parsed).read(offset or 0, chunk_size)
-        return stream, chunk_size or size
+            reader = self._reader(parsed)
+
+            def pieces() -> Iterator[bytes]:
+                stream, _ = reader.read(offset or 0, chunk_size)
+                yield b''  # the first bytes are loaded
+                yield from stream
+
+            limited = local.stall_limit(self.conf).stream(
+                pieces(), reader.is_stalled
+            )
+            next(limited)
+            return limited, chunk_size or reader.size()
 
     def get_size(self, location: Any, context: Any = None) -> int:
         """Verify the signature of a new location and return the image size in

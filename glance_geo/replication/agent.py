@@ -49,6 +49,7 @@ from glance_geo.replication.replicas.glance_backend import (
     SiteLocalStores,
 )
 from glance_geo.replication.replicas.ipfs_backend import IPFSStore
+from glance_geo.replication.replicas.stalls import StallDetector
 from glance_geo.replication.rpc import local_messages, messages
 from glance_geo.replication.rpc.limits import Limits
 from glance_geo.replication.rpc.local_client import notification_path
@@ -250,6 +251,9 @@ class Agent:
         """
         storage, traffic = self.storage, self.transfers.traffic
         routes = local_messages
+        stalls = StallDetector(
+            self.runtime.clock, self.transfers.sources, self.peer_table
+        )
 
         def claim_home(request: local_messages.ImageQuery) -> messages.Empty:
             self.claim_home(request.image)
@@ -263,6 +267,7 @@ class Agent:
             [
                 *self._actions().endpoints(),
                 routes.FETCH.bind(functools.partial(fetch, storage)),
+                routes.STALL.bind(stalls.check),
                 routes.CATCH_UP.bind(self.sync_service.catch_up.poll),
                 routes.CLAIM_HOME.bind(claim_home),
                 routes.WIDEN_PLACEMENT.bind(widen),

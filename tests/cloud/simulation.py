@@ -30,8 +30,8 @@ from glance_geo.replication.rpc import local_client, peer_client
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.transfer.encoder import run as run_encoder
-from glance_geo.store import body, download
 from glance_geo.store.chunks.chunkstore import ChunkStore
+from glance_geo.store import body, download, stall_limit
 from tests.cloud import environment, network, programs
 
 # A command or request that takes longer than this is taken to hang.
@@ -144,6 +144,7 @@ class Simulation(environment.Environment):
         self.patch(body, 'ThreadPoolExecutor', _InlineExecutor)
         self.patch(download, 'ThreadPoolExecutor', _InlineExecutor)
         self.patch(encoder, 'run_in_child', _encode_inline)
+        self.patch(stall_limit, 'ThreadPoolExecutor', _InlineExecutor)
         self.patch(agent, 'serve_local', self._serve_local)
         self.patch(agent, 'serve_peers', self._serve_peers)
         self.patch(assembly, 'https_transport', self._new_transport)

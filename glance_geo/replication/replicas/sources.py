@@ -280,6 +280,21 @@ class SourceFinder:
             default=-math.inf,
         )
 
+    def holders(
+        self, image_info: ImageInfo, manifest: bytes
+    ) -> list[PeerClient]:
+        """Return the nodes that report a complete replica, best source first.
+
+        If none does, return the nodes of the home site.
+        """
+        rank = self._recent_rank(image_info, manifest)
+        best = _COMPLETE if _COMPLETE in rank.values() else _HOME
+        return [
+            node.peer
+            for node in self._ranked(image_info, manifest)
+            if rank.get(node.name) == best
+        ]
+
     def remote_sites(
         self, image_info: ImageInfo, manifest: bytes
     ) -> list[str]:
@@ -437,6 +452,11 @@ class SourceResolver:
         return self._finder.outage_start(
             self._find_image(image, manifest), manifest, since
         )
+
+    def holders(self, image: str, manifest: bytes) -> list[PeerClient]:
+        """See ``SourceFinder.holders``."""
+        image_info = self._find_image(image, manifest)
+        return self._finder.holders(image_info, manifest)
 
     def order(self, image: str, manifest: bytes) -> list[PeerClient]:
         """Return the peers that may have an image's data, best source

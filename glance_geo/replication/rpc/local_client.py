@@ -34,6 +34,7 @@ from glance_geo.replication.rpc.messages import PlacementRequest
 _RESPONSE_SECONDS = 3600.0
 _CONNECT_SECONDS = 5.0
 _RETRY_SECONDS = 0.25
+_HUNG_SECONDS = 3.0
 _FIRST_POLL_SECONDS, _LAST_POLL_SECONDS = 0.01, 0.1
 # Large, because chunks that are not stored are returned in the response.
 _RESPONSE_MAXIMUM = 256 * 1024 * 1024
@@ -86,7 +87,7 @@ class LocalAgent:
         self._timeout = timeout
         self._path = agent_socket
         self._stall_timeout = stall_timeout
-        self._outage_began = -math.inf
+        self._outage_began = self._hung_until = -math.inf
         self._failed_socket: int | None = None  # its creation time
         self._pid = 0
         self._http: HTTPClient | None = None
@@ -272,6 +273,25 @@ class LocalAgent:
                 f'image {image_id}: {len(names)} chunks are not stored on '
                 f'this node, and its agent could not download them: {error}'
             ) from error
+
+    @functools.cached_property
+    def _stall_client(self) -> 'LocalAgent':
+        return LocalAgent(self._path, timeout=_HUNG_SECONDS)
+
+    def is_stalled(self, image_id: str, manifest: bytes) -> bool:
+        """Return True if the agent or all sources of an image are silent."""
+        if time.monotonic() < self._hung_until:
+            return True
+        request = local_messages.StallRequest(image_id, manifest)
+        try:
+            response = local_messages.STALL.call(self._stall_client, request)
+        except errors.AgentUnavailable:
+            # Do not let each request of a queue wait for a hung agent.
+            self._hung_until = time.monotonic() + _HUNG_SECONDS
+            return True
+        except errors.GeoError:
+            return False  # the request for the chunks reports the error
+        return response.is_stalled
 
     @functools.cached_property
     def _catch_up_client(self) -> 'LocalAgent':

@@ -66,6 +66,19 @@ class FetchResponse(Result, frozen=True):
     chunks: dict[bytes, bytes] = {}
 
 
+class StallRequest(Message, frozen=True):
+    """Asks whether the sources of an image are silent."""
+
+    image: str
+    manifest: bytes
+
+
+class StallResponse(Result, frozen=True):
+    """Whether no source of the image has sent data or answered a probe."""
+
+    is_stalled: bool
+
+
 class ImageQuery(Message, frozen=True):
     """A request whose only argument is an image ID."""
 
@@ -311,6 +324,7 @@ class LocalEndpoint(NamedTuple):
 
 
 FETCH = LocalRoute('/fetch', FetchRequest, FetchResponse, LocalPool.FETCH)
+STALL = LocalRoute('/stall', StallRequest, StallResponse)
 WIDEN_PLACEMENT = LocalRoute(
     '/widen', PlacementRequest, Empty, LocalPool.CLAIM
 )

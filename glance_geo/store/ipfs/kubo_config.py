@@ -30,6 +30,7 @@ RPC_PATHS = (
     'pin/rm',
     'repo/gc',
     'repo/stat',
+    'stats/bw',
     'swarm/connect',
     'swarm/peering/ls',
     'swarm/peers',

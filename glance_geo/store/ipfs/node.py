@@ -7,6 +7,7 @@ the stream early without an error.
 
 from __future__ import annotations
 
+import functools
 import math
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -16,6 +17,7 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.ipfs import cids
 from glance_geo.core.ipfs.cids import CID
+from glance_geo.core.transfer.silence import Silence
 from glance_geo.store.ipfs.rpc import NOT_FOUND, NodeRPC
 
 PIN = 'glance-geo'
@@ -31,6 +33,8 @@ _EMPTY = cids.of_leaf(b'')
 # Extra seconds that let Kubo report a missing block before the client times
 # out.
 _MARGIN = 5.0
+# Bytes; more than connected peers exchange in a few seconds without blocks.
+_IDLE_TRAFFIC = 32 * 1024
 _FIRST_RETRY_SECONDS = 4.0
 # Timeout multiplier: garbage collection or a slow disk delays an upload's
 # response.
@@ -90,6 +94,19 @@ class IPFSNode(NodeRPC):
                 for response in self._call('/swarm/peers')
                 for peer in response['Peers'] or ()
             }
+        )
+
+    @functools.cached_property
+    def _silence(self) -> Silence:
+        return Silence()
+
+    def silent_seconds(self) -> float:
+        """Return for how long the node has received next to nothing from its
+        peers. Only the time between frequent calls counts.
+        """
+        received = self._call('/stats/bw', timeout=_MARGIN)[0]['TotalIn']
+        return self._silence.observe(
+            received // _IDLE_TRAFFIC, time.monotonic()
         )
 
     def reconnect(self) -> int:

@@ -40,6 +40,8 @@ PARALLEL_LEAVES = 16
 """Number of leaves that are fetched in parallel while they arrive slowly."""
 # Consecutive fast leaves after which the reader returns to streaming.
 _FAST_LEAVES = 16
+# Longer than the first attempt to find a block, which may find no peer.
+_SILENT_SECONDS = 5.0
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -106,6 +108,18 @@ class FileReader:
         :raises CIDInvalid: the CID does not refer to a file
         """
         return self.root().size
+
+    def is_stalled(self) -> bool:
+        """Return True if the IPFS node may lack blocks of the file, and has
+        received next to nothing from its peers for five seconds.
+        """
+        try:
+            return (
+                self._node.silent_seconds() >= _SILENT_SECONDS
+                and not self._node.is_pinned(self._cid)
+            )
+        except errors.GeoError as error:
+            return isinstance(error, errors.Unreachable)
 
     def leaves(
         self, start: int = 0, stop: int | None = None
