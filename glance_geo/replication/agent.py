@@ -252,7 +252,10 @@ class Agent:
         storage, traffic = self.storage, self.transfers.traffic
         routes = local_messages
         stalls = StallDetector(
-            self.runtime.clock, self.transfers.sources, self.peer_table
+            self.runtime.clock,
+            self.transfers.sources,
+            self.peer_table,
+            traffic.pauses.check,
         )
 
         def claim_home(request: local_messages.ImageQuery) -> messages.Empty:

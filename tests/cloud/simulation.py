@@ -30,8 +30,8 @@ from glance_geo.replication.rpc import local_client, peer_client
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.transfer.encoder import run as run_encoder
-from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store import body, download, stall_limit
+from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.cloud import environment, network, programs
 
 # A command or request that takes longer than this is taken to hang.

@@ -34,3 +34,11 @@ def test_a_source_behind_a_responding_site_is_not_silent(cloud):
     assert not observe(cloud, rennes, image, 5)
     cloud.isolate(rennes)
     assert observe(cloud, rennes, image, 3)
+
+
+def test_p3_a_paused_source_counts_as_silent(cloud):
+    paris, rennes, _ = cloud
+    image = paris.images.create(b'data')
+    cloud.sync()
+    rennes.agent.transfers.traffic.pauses.pause('site', 'paris')
+    assert observe(cloud, rennes, image, 1)

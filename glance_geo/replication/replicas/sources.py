@@ -283,16 +283,20 @@ class SourceFinder:
     def holders(
         self, image_info: ImageInfo, manifest: bytes
     ) -> list[PeerClient]:
-        """Return the nodes that report a complete replica, best source first.
+        """Return the nodes that can supply a whole image, best source first.
 
-        If none does, return the nodes of the home site.
+        These are the complete replicas, or else the home site's nodes, and
+        the nodes that may relay the data.
         """
         rank = self._recent_rank(image_info, manifest)
         best = _COMPLETE if _COMPLETE in rank.values() else _HOME
+        ranked = self._ranked(image_info, manifest)
+        relays = self._relays(image_info, ranked, rank)
         return [
             node.peer
-            for node in self._ranked(image_info, manifest)
+            for node in ranked
             if rank.get(node.name) == best
+            or relays.get(node.name) is Relay.ALLOWED
         ]
 
     def remote_sites(

@@ -6,8 +6,9 @@ that a link is down, also while a bandwidth limit holds the data back.
 """
 
 import collections
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
+from glance_geo.core import errors
 from glance_geo.core.transfer.silence import Silence
 from glance_geo.replication.cluster.peers import Peer
 from glance_geo.replication.replicas.sources import SourceResolver
@@ -27,31 +28,42 @@ _WATCHED_NODES = 8
 
 
 class StallDetector:
-    """Watches the sources of images while glance-api asks about them."""
+    """Watches the sources of images while glance-api asks about them.
+
+    :param check_pause: given a site and an image ID, raises TransferPaused if
+        an operator has paused their transfers
+    """
 
     def __init__(
-        self, clock: Clock, sources: SourceResolver, peers: Mapping[str, Peer]
+        self,
+        clock: Clock,
+        sources: SourceResolver,
+        peers: Mapping[str, Peer],
+        check_pause: Callable[[str, str], None],
     ):
+        self._check_pause = check_pause
         self._clock = clock
         self._sources = sources
         self._peers = peers
         self._silences: dict[str, Silence] = collections.defaultdict(Silence)
 
     def check(self, request: StallRequest) -> StallResponse:
-        """Report whether all sources of an image have been silent for two
-        seconds. Never waits for the network, so callers must poll.
+        """Report whether all sources of an image are paused, or have been
+        silent for two seconds. Never waits, so callers must poll.
         """
         nodes = self._sources.holders(request.image, request.manifest)
-        nodes = nodes[:_WATCHED_NODES]
-        # The data of an unreachable site can arrive through another site.
-        relays = {
-            peer.indirect_liveness().reached_by
-            for node in nodes
-            if (peer := self._peers.get(node.site)) and not peer.reachable
-        }
-        nodes += [p.client for s, p in self._peers.items() if s in relays]
-        is_silent = [self._is_silent(node) for node in nodes]
+        is_silent = [
+            self._is_paused(node, request.image) or self._is_silent(node)
+            for node in nodes[:_WATCHED_NODES]
+        ]
         return StallResponse(bool(nodes) and all(is_silent))
+
+    def _is_paused(self, node: PeerClient, image: str) -> bool:
+        try:
+            self._check_pause(node.site, image)
+        except errors.TransferPaused:
+            return True
+        return False
 
     def _is_silent(self, node: PeerClient) -> bool:
         now, peer = self._clock.monotonic(), self._peers.get(node.site)
