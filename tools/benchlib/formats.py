@@ -1,17 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
 """Measure downloads through glance-api, for each image format and link speed.
 
-Each measurement uses private images of a new project. Chunks are deduplicated
-only within a project, so the reading site starts without any of the data.
+Each format uses private images of a new project. Chunks are deduplicated only
+within a project, so the reading site starts without any of the data. It evicts
+its replica after each run.
 """
 
 import argparse
 import dataclasses
+import functools
 import math
 import os
+import random
 import shutil
 import statistics
 import tempfile
+import time
 import uuid
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -36,9 +40,14 @@ from glance_geo.core.transfer.blocks import EncodingMode
 
 _DESCRIPTION = """\
 Upload an image and its updated version to one site as raw, qcow2 and
-compressed qcow2. Download both through the glance-api of a second site, and
-compare the first download with a download from Glance's file store over the
-same link. Also compare local downloads and disk usage with the file store.
+compressed qcow2. Download both through the glance-api of a second site.
+The parts are:
+
+  local   downloads and disk usage at the origin, beside Glance's file store
+  first   the first download, beside one from the file store over the same link
+  update  the update, after the origin has encoded it
+  cold    the update, while the origin is encoding it
+  range   a range read of 64 KiB beside the first download
 
 Needs root, curl and qemu-img. Example, with your own raw images:
 
@@ -56,31 +65,25 @@ _UNSHAPED = 'unshaped'
 _LOCAL_ROUNDS = 5
 _BURST_READERS, _BURST_ROUNDS = 8, 3
 _TIMEOUT_SECONDS = 600
+_PARTS = 'local', 'first', 'update', 'cold', 'range'
+_RANGE_BYTES, _RANGES, _RANGES_AFTER_SECONDS = 64 * 1024, 9, 5
+_COLUMNS = {
+    'seconds': 'first s',
+    'stock_seconds': 'stock s',
+    'first_bytes': 'bytes',
+    'cpu_per_gb': 'CPU/GB',
+    'minimal_cpu_per_gb': 'minimal',
+    'update_seconds': 'update s',
+    'update_bytes': 'bytes',
+    'update_cpu': 'CPU s',
+    'cold_seconds': 'cold s',
+    'cold_bytes': 'bytes',
+    'range_seconds': 'range s',
+}
+"""The headings of the figures in the table. Bytes are those on the link, as a
+fraction of the file size. CPU time is that of both agents and the encoder."""
 
-
-@dataclasses.dataclass(frozen=True)
-class RemoteRead:
-    """The first download of an image and of its update at another site.
-
-    :ivar seconds: duration of the first download
-    :ivar stock_seconds: duration of a download of the same file over the link,
-        from the origin's file store
-    :ivar updated_seconds: duration of the download of the update
-    :ivar first_bytes: bytes on the link, as a fraction of the file size
-    :ivar stock_bytes: the same for the download from the file store
-    :ivar updated_bytes: the same for the update
-    :ivar cpu_per_gb: CPU seconds of both agents per GB of the first file
-    :ivar minimal_cpu_per_gb: the same for ``minimal_loop``
-    """
-
-    seconds: float
-    stock_seconds: float
-    updated_seconds: float
-    first_bytes: float
-    stock_bytes: float
-    updated_bytes: float
-    cpu_per_gb: float
-    minimal_cpu_per_gb: float
+Figures = dict[str, float]
 
 
 @dataclasses.dataclass(frozen=True)
@@ -143,11 +146,18 @@ class Project:
         response = self._http.get(f'{self._images(_READER)}/{image}')
         return response.is_success and response.json()['status'] == 'active'
 
-    def download(self, site: str, image: str, source: str = '') -> float:
+    def download(
+        self,
+        site: str,
+        image: str,
+        source: str = '',
+        offset: int | None = None,
+    ) -> float:
         """Download an image and discard the data; return the seconds taken.
 
         :param site: the site at which the client runs
         :param source: the site whose glance-api is asked; by default ``site``
+        :param offset: download only 64 KiB from this offset on
         """
         token = self._http.headers['X-Auth-Token']
         command = [
@@ -156,52 +166,134 @@ class Project:
             *('--write-out', '%{http_code} %{time_total}'),
             f'{self._images(source or site)}/{image}/file',
         ]
+        if offset is not None:
+            command += '--range', f'{offset}-{offset + _RANGE_BYTES - 1}'
         output = processes.check(*self._lab.command(site, command))
         status, seconds = output.split()
-        if status != '200':
+        if status not in ('200', '206'):
             raise LabError(f'the download of {image} returned HTTP {status}')
         return float(seconds)
+
+    def evict(self, image: str) -> None:
+        """Remove an image's data from the reading site."""
+        for words in (('image', 'evict', image), ('store', 'gc')):
+            processes.check(
+                *self._lab.command(_READER, ['glance-geo', *words])
+            )
 
     def delete(self, image: str) -> None:
         url = f'{self._images(_ORIGIN)}/{image}'
         self._http.delete(url).raise_for_status()
 
 
-def _convert(source: Path, stem: Path, name: str) -> Path:
-    target = stem.with_suffix(f'.{_FORMATS[name][0]}')
-    processes.check(
-        ['qemu-img', 'convert', '-O', *_FORMATS[name], source, target]
-    )
+def _convert(source: Path, directory: Path, name: str) -> Path:
+    """Return an image in a format, converting it unless that has been done."""
+    target = directory / f'{source.stem}.{name}.{_FORMATS[name][0]}'
+    if not target.exists():
+        partial = target.with_suffix('.part')
+        processes.check(
+            ['qemu-img', 'convert', '-O', *_FORMATS[name], source, partial]
+        )
+        partial.rename(target)
     return target
 
 
-def _read_remotely(
-    lab: Lab, first: Path, updated: Path, minimal_cpu: float
-) -> RemoteRead:
-    project = Project(lab)
-    first_id = project.upload(first)
-    cpu_before = processes.cpu_seconds(lab.directory, 'agent')
-    with measuring.measured(lab) as first_read:
-        seconds = project.download(_READER, first_id)
-    cpu = processes.cpu_seconds(lab.directory, 'agent') - cpu_before
-    stock_id = project.upload(first, 'file')
-    with measuring.measured(lab) as stock_read:
-        stock_seconds = project.download(_READER, stock_id, source=_ORIGIN)
-    project.delete(stock_id)
-    updated_id = project.upload(updated)
-    with measuring.measured(lab) as updated_read:
-        updated_seconds = project.download(_READER, updated_id)
-    size = first.stat().st_size
-    return RemoteRead(
-        seconds,
-        stock_seconds,
-        updated_seconds,
-        sum(first_read.bytes.values()) / size,
-        sum(stock_read.bytes.values()) / size,
-        sum(updated_read.bytes.values()) / updated.stat().st_size,
-        cpu / size * 1e9,
-        minimal_cpu / size * 1e9,
-    )
+class RemoteReads:
+    """Measures downloads of an image and its update at the second site.
+
+    Each method is one run on the current link, and returns its figures.
+    """
+
+    def __init__(self, lab: Lab, first: Path, updated: Path):
+        self._lab, self._project = lab, Project(lab)
+        self._files = first, updated
+        self._image = self._project.upload(first)
+        self._update = ''
+
+    @functools.cached_property
+    def _stock_image(self) -> str:
+        return self._project.upload(self._files[0], 'file')
+
+    def _read(self, image: str, path: Path) -> tuple[float, float, float]:
+        """Return seconds, the fraction of bytes, and the agents' CPU time."""
+        cpu = processes.cpu_seconds(self._lab.directory, 'agent')
+        with measuring.measured(self._lab) as run:
+            seconds = self._project.download(_READER, image)
+        cpu = processes.cpu_seconds(self._lab.directory, 'agent') - cpu
+        self._project.evict(image)
+        return seconds, sum(run.bytes.values()) / path.stat().st_size, cpu
+
+    def _restart(self, *sites: str) -> None:
+        """Make agents forget their links and their encoded blocks."""
+        for site in sites:
+            self._lab.kill(site, 'agent')
+            cache = self._lab.directory / site / 'chunks' / 'encoded'
+            shutil.rmtree(cache, ignore_errors=True)
+            self._lab.start(site, 'agent')
+
+    def first(self) -> Figures:
+        """Download the image, which the origin has not encoded."""
+        self._restart(*_SITES)
+        path = self._files[0]
+        seconds, fraction, cpu = self._read(self._image, path)
+        self._restart(_ORIGIN)  # stops the encoder
+        stock = self._stock_image
+        with measuring.measured(self._lab) as run:
+            stock_seconds = self._project.download(_READER, stock, _ORIGIN)
+        size = path.stat().st_size
+        return {
+            'seconds': seconds,
+            'stock_seconds': stock_seconds,
+            'first_bytes': fraction,
+            'stock_bytes': sum(run.bytes.values()) / size,
+            'cpu_per_gb': cpu / size * 1e9,
+        }
+
+    def range(self) -> Figures:
+        """Read ranges of the image's second half while it is downloaded."""
+        self._restart(*_SITES)
+        size, project = self._files[0].stat().st_size, self._project
+        offsets = random.sample(range(size // 2, size - _RANGE_BYTES), _RANGES)
+        with ThreadPoolExecutor(1) as pool:
+            download = pool.submit(project.download, _READER, self._image)
+            time.sleep(_RANGES_AFTER_SECONDS)
+            seconds = [
+                project.download(_READER, self._image, offset=offset)
+                for offset in offsets
+            ]
+            self._lab.link(*_SITES, [_shape(_UNSHAPED)])
+            download.result()
+        project.evict(self._image)
+        return {'range_seconds': statistics.median(seconds)}
+
+    def upload_update(self) -> None:
+        """Give the reading site the image, and wait for the encoded update."""
+        self._project.download(_READER, self._image)
+        self._restart(*_SITES)
+        self._update = self._project.upload(self._files[1])
+        log = self._lab.directory / _ORIGIN / 'log' / 'agent.log'
+        processes.wait_for(
+            lambda: f'{self._update} was encoded' in log.read_text(),
+            'the origin did not encode the update',
+            _TIMEOUT_SECONDS,
+        )
+
+    def update(self, part: str = 'update') -> Figures:
+        """Download the update."""
+        self._restart(_READER)
+        figures = self._read(self._update, self._files[1])
+        names = f'{part}_seconds', f'{part}_bytes', f'{part}_cpu'
+        return dict(zip(names, figures, strict=True))
+
+    def cold(self) -> Figures:
+        """Download the update, whose encoded blocks have been deleted."""
+        self._restart(_ORIGIN)
+        return self.update('cold')
+
+    def delete(self) -> None:
+        """Delete the images, so that no restart encodes them again."""
+        for image in filter(None, (self._image, self._update)):
+            self._project.delete(image)
 
 
 def _disk_bytes(directory: Path) -> int:
@@ -258,34 +350,48 @@ def _shape(link: str) -> str:
 def _measure(
     lab: Lab,
     files: dict[str, list[Path]],
-    links: Sequence[str],
+    options: argparse.Namespace,
     progress: Callable[[str], None],
 ) -> dict[str, Any]:
     results: dict[str, Any] = {'sizes': {}, 'local': {}, 'remote': {}}
-    minimal_cpu = {}
     for name, (first, updated) in files.items():
-        progress(f'{name}, local')
-        results['sizes'][name] = first.stat().st_size
-        results['local'][name] = {
-            store: dataclasses.asdict(
-                _read_locally(lab, first, updated, store)
-            )
-            for store in _STORE_DIRECTORIES
-        }
-        minimal_cpu[name] = minimal_loop.cpu_seconds(
-            first, lab.directory / _ORIGIN / 'etc' / 'keys'
-        )
-    for link in links:
-        lab.link(*_SITES, [_shape(link)])
-        # Discard the agent's measurements of the previous link.
-        lab.kill(_READER, 'agent')
-        lab.start(_READER, 'agent')
-        reads = results['remote'][link] = {}
-        for name, (first, updated) in files.items():
-            progress(f'{name}, {link}')
-            reads[name] = dataclasses.asdict(
-                _read_remotely(lab, first, updated, minimal_cpu[name])
-            )
+        results['sizes'][name] = size = first.stat().st_size
+        reads, has_update = RemoteReads(lab, first, updated), False
+        for part in ('first', 'range', 'update', 'cold'):
+            if part not in options.parts:
+                continue
+            if part in ('update', 'cold') and not has_update:
+                progress(f'{name}, encoding the update')
+                lab.link(*_SITES, [_shape(_UNSHAPED)])
+                reads.upload_update()
+                has_update = True
+            for link in options.links:
+                runs = []
+                for _ in range(options.runs):
+                    progress(f'{name}, {part}, {link}')
+                    lab.link(*_SITES, [_shape(link)])
+                    runs.append(getattr(reads, part)())
+                figures = {
+                    key: statistics.median(run[key] for run in runs)
+                    for key in runs[0]
+                }
+                by_format = results['remote'].setdefault(link, {})
+                by_format.setdefault(name, {}).update(figures)
+        reads.delete()
+        if 'first' in options.parts:
+            keys = lab.directory / _ORIGIN / 'etc' / 'keys'
+            minimal = minimal_loop.cpu_seconds(first, keys) / size * 1e9
+            for by_format in results['remote'].values():
+                by_format[name]['minimal_cpu_per_gb'] = minimal
+    for name, (first, updated) in files.items():
+        if 'local' in options.parts:
+            progress(f'{name}, local')
+            results['local'][name] = {
+                store: dataclasses.asdict(
+                    _read_locally(lab, first, updated, store)
+                )
+                for store in _STORE_DIRECTORIES
+            }
     return results
 
 
@@ -306,26 +412,32 @@ def run(
     """Run the benchmark.
 
     :returns: ``sizes`` by format; ``local``, a ``LocalRead`` by format and
-        store; and ``remote``, a ``RemoteRead`` by link and format
+        store; and ``remote``, the median figures by link and format
     :raises Unavailable: a requirement is missing, or a measurement failed
     """
     if not shutil.which('qemu-img'):
         raise Unavailable('qemu-img is not installed (qemu-utils)')
     if not shutil.which('curl'):
         raise Unavailable('curl is not installed')
-    links = list(filter(None, options.links.split(',')))
     with tempfile.TemporaryDirectory(prefix='geo-bench-') as directory:
         work = Path(directory)
         lab = wansites.new_lab(work / 'lab')
         try:
-            for link in links:
+            for link in options.links:
                 Shape.parse(_shape(link))
             progress('converting the images')
             sources = _sources(options, work)
+            is_kept = not (options.pair or options.quick)
             files = {
                 name: [
-                    _convert(source, work / f'{name}-{number}', name)
-                    for number, source in enumerate(sources)
+                    _convert(
+                        source,
+                        source.parent
+                        if is_kept
+                        else Path(tempfile.mkdtemp(dir=work)),
+                        name,
+                    )
+                    for source in sources
                 ]
                 for name in options.formats
             }
@@ -340,7 +452,7 @@ def run(
             )
             try:
                 lab.links.route_to(_ORIGIN)
-                return _measure(lab, files, links, progress)
+                return _measure(lab, files, options, progress)
             finally:
                 lab.down()
         except LabError as error:
@@ -350,15 +462,17 @@ def run(
 def table(results: dict[str, Any]) -> str:
     """Return the results of ``run`` as text."""
     lines = [
-        'First download at another site',
+        'Download at another site',
         '',
-        f'{"":26}{"seconds":>27}{"bytes / file":>27}{"CPU s / GB":>18}',
-        f'{"link":14}{"format":12}{"geo":>9}{"stock":>9}{"update":>9}'
-        f'{"geo":>9}{"stock":>9}{"update":>9}{"agents":>9}{"minimal":>9}',
+        f'{"link":14}{"format":12}'
+        + ''.join(f'{heading:>9}' for heading in _COLUMNS.values()),
     ]
     for link, reads in results['remote'].items():
         for name, read in reads.items():
-            cells = ''.join(f'{value:9.2f}' for value in read.values())
+            cells = ''.join(
+                f'{read[key]:9.3f}' if key in read else f'{"-":>9}'
+                for key in _COLUMNS
+            )
             lines.append(f'{link:14}{name:12}{cells}')
     lines += [
         '',
@@ -397,6 +511,7 @@ def add(commands: Any) -> argparse.ArgumentParser:
     parser.add_argument(
         '--links',
         default=f'10mbit,20mbit,100mbit,1gbit,{_UNSHAPED}',
+        type=lambda text: list(filter(None, text.split(','))),
         metavar='RATE,RATE',
         help='link speeds; shaped links have a delay of 5 ms each way, '
         'or the delay that follows, as in 100mbit@50ms (default: %(default)s)',
@@ -407,6 +522,20 @@ def add(commands: Any) -> argparse.ArgumentParser:
         choices=list(_FORMATS),
         default=list(_FORMATS),
         help='the image formats to measure (default: all)',
+    )
+    parser.add_argument(
+        '--parts',
+        nargs='+',
+        choices=_PARTS,
+        default=_PARTS,
+        help='the measurements to make (default: all)',
+    )
+    parser.add_argument(
+        '--runs',
+        type=int,
+        default=1,
+        metavar='N',
+        help='report the median of N remote downloads (default: %(default)s)',
     )
     parser.add_argument(
         '--encoding',
