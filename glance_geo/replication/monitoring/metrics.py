@@ -415,7 +415,7 @@ _REPLICA_METRICS = (
             status.transfers.received.failures,
             dict.fromkeys(FAILURES.values()),
         ),
-        'Failed chunk requests to the peer site, by reason: unreachable, '
+        'Failed block requests to the peer site, by reason: unreachable, '
         'refused or invalid.',
     ),
     MetricFamily(
