@@ -418,7 +418,7 @@ class Schedule:
             for source in sources:
                 if source.node not in is_free:
                     is_free[source.node] = self._is_free(source, demand, False)
-                late_at = now - self._patience(source) if may_repeat else None
+                late_at = now - self._late_after(source) if may_repeat else None
                 if not is_free[source.node] or choice.defers_to_swarm(
                     source, number, late_at
                 ):
@@ -510,7 +510,7 @@ class Schedule:
         )
         return request.is_open and now - request.active_at > limit
 
-    def _patience(self, source: Source) -> float:
+    def _late_after(self, source: Source) -> float:
         """Return how long to wait for others before asking this source."""
         return _LATE_SECONDS + _LATE_FACTOR * self.links[source.node].seconds
 
