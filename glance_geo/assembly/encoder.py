@@ -12,6 +12,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Generator
+from pathlib import Path
 
 import msgpack
 import msgspec
@@ -21,6 +22,7 @@ from glance_geo.replication.transfer import encoder
 from glance_geo.store.chunks.chunkstore import ChunkStore
 
 _READ_BYTES = 1 << 16
+_NICENESS = 19
 
 
 def run_in_child(
@@ -52,10 +54,21 @@ def _exit_with_agent() -> None:
     os._exit(0)
 
 
+def _lower_priority() -> None:
+    """Use only idle CPU time. A container may forbid any of these calls."""
+    with contextlib.suppress(OSError):
+        os.nice(_NICENESS)
+        os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+    # Linux can share the CPUs equally among sessions, whatever the priorities
+    # of their processes (see "The autogroup feature" in sched(7)).
+    with contextlib.suppress(OSError):
+        os.setsid()
+        Path('/proc/self/autogroup').write_text(str(_NICENESS))
+
+
 def main(directory: str) -> None:
     """The child's program."""
-    with contextlib.suppress(OSError):  # A container may forbid the call.
-        os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+    _lower_priority()
     with open(sys.stdin.fileno(), 'rb', 0, closefd=False) as file:
         job = msgspec.convert(next(msgpack.Unpacker(file)), encoder.Job)
     threading.Thread(target=_exit_with_agent, daemon=True).start()

@@ -14,6 +14,7 @@ import os
 import random
 import shutil
 import statistics
+import subprocess
 import tempfile
 import time
 import uuid
@@ -176,10 +177,21 @@ class Project:
 
     def evict(self, image: str) -> None:
         """Remove an image's data from the reading site."""
-        for words in (('image', 'evict', image), ('store', 'gc')):
-            processes.check(
-                *self._lab.command(_READER, ['glance-geo', *words])
-            )
+
+        def succeeds(*words: str) -> bool:
+            argv, env = self._lab.command(_READER, ['glance-geo', *words])
+            return not subprocess.run(
+                argv, env=env, capture_output=True
+            ).returncode
+
+        # The origin first verifies its own replica, which can take a while.
+        processes.wait_for(
+            lambda: (
+                succeeds('image', 'evict', image) and succeeds('store', 'gc')
+            ),
+            f'{image} cannot be evicted',
+            _TIMEOUT_SECONDS,
+        )
 
     def delete(self, image: str) -> None:
         url = f'{self._images(_ORIGIN)}/{image}'
@@ -214,12 +226,16 @@ class RemoteReads:
     def _stock_image(self) -> str:
         return self._project.upload(self._files[0], 'file')
 
-    def _read(self, image: str, path: Path) -> tuple[float, float, float]:
+    def _read(
+        self, image: str, path: Path, is_cold: bool
+    ) -> tuple[float, float, float]:
         """Return seconds, the fraction of bytes, and the agents' CPU time."""
         cpu = processes.cpu_seconds(self._lab.directory, 'agent')
         with measuring.measured(self._lab) as run:
             seconds = self._project.download(_READER, image)
         cpu = processes.cpu_seconds(self._lab.directory, 'agent') - cpu
+        if is_cold:
+            self._restart(_ORIGIN)  # stops the encoder
         self._project.evict(image)
         return seconds, sum(run.bytes.values()) / path.stat().st_size, cpu
 
@@ -235,8 +251,7 @@ class RemoteReads:
         """Download the image, which the origin has not encoded."""
         self._restart(*_SITES)
         path = self._files[0]
-        seconds, fraction, cpu = self._read(self._image, path)
-        self._restart(_ORIGIN)  # stops the encoder
+        seconds, fraction, cpu = self._read(self._image, path, True)
         stock = self._stock_image
         with measuring.measured(self._lab) as run:
             stock_seconds = self._project.download(_READER, stock, _ORIGIN)
@@ -281,7 +296,7 @@ class RemoteReads:
     def update(self, part: str = 'update') -> Figures:
         """Download the update."""
         self._restart(_READER)
-        figures = self._read(self._update, self._files[1])
+        figures = self._read(self._update, self._files[1], False)
         names = f'{part}_seconds', f'{part}_bytes', f'{part}_cpu'
         return dict(zip(names, figures, strict=True))
 

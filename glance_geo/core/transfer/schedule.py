@@ -418,7 +418,9 @@ class Schedule:
             for source in sources:
                 if source.node not in is_free:
                     is_free[source.node] = self._is_free(source, demand, False)
-                late_at = now - self._late_after(source) if may_repeat else None
+                late_at = (
+                    now - self._late_after(source) if may_repeat else None
+                )
                 if not is_free[source.node] or choice.defers_to_swarm(
                     source, number, late_at
                 ):
