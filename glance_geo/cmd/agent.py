@@ -38,17 +38,21 @@ _MAX_SIGNALS_PER_READ = 4096
 _TRIM_SECONDS = 20.0
 
 
-def _limit_malloc_arenas() -> None:
+def _tune_malloc() -> None:
     """Limit glibc's allocator to two arenas, which all threads share.
 
     The agent's threads allocate and free megabytes in turn. With one arena for
     each thread, every thread retains the memory that it has freed. After a
     large download, the agent used 195 MB more than when idle, and 105 MB more
-    with two arenas.
+    with two arenas. The arenas keep the buffers of blocks for reuse, because
+    fresh memory costs a page fault for every 4 KiB.
     """
-    m_arena_max = -8
+    m_trim_threshold, m_mmap_threshold, m_arena_max = -1, -3, -8
     try:
-        ctypes.CDLL(None).mallopt(m_arena_max, 2)
+        mallopt = ctypes.CDLL(None).mallopt
+        mallopt(m_arena_max, 2)
+        mallopt(m_mmap_threshold, 8 << 20)
+        mallopt(m_trim_threshold, 32 << 20)
     except (OSError, AttributeError):
         pass  # The C library is not glibc.
 
@@ -111,7 +115,7 @@ def main() -> int:
     time. If the agent cannot start, the process reports the error and exits.
     """
     warnings.filterwarnings('ignore', message=r'\s*Eventlet is deprecated')
-    _limit_malloc_arenas()
+    _tune_malloc()
     _raise_file_limit()
     signal_pipe = _open_signal_pipe()
     signal.signal(signal.SIGHUP, _ignore_signal)

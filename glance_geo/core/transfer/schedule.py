@@ -24,9 +24,11 @@ from glance_geo.core.transfer.priority import Priority
 # The requests that fill the link to one node, and the further connections for
 # requests whose latency matters.
 _MIN_WINDOW, _MAX_WINDOW, _URGENT_CONNECTIONS = 2, 7, 2
-# The window grows while requests take less than the first time, and shrinks
-# while they take more than the second.
-_SHORT_SECONDS, _LONG_SECONDS = 1.0, 2.0
+# The window grows while requests take fewer round trips than the first number,
+# and shrinks while they take more than the second.
+_FEW_ROUND_TRIPS, _MANY_ROUND_TRIPS = 4, 8
+# The work of both nodes for a block, which counts as part of a round trip.
+_WORK_SECONDS = 0.01
 # Limits on the unfinished requests of a node. Each holds a thread and a block.
 _MAX_REQUESTS = {Priority.BOOT: 52, Priority.READ: 44}
 _MAX_BACKGROUND_REQUESTS = 32
@@ -68,13 +70,21 @@ class Link:
     seconds: float = 2.0
     max_bytes: int = blocks.MAX_RESPONSE_BYTES
 
-    def record_success(self, seconds: float, filled_window: bool) -> None:
-        """Adapt the window, so that about a second of data is in flight."""
+    def record_success(
+        self, seconds: float, rtt: float, filled_window: bool
+    ) -> None:
+        """Adapt the window to a request's duration.
+
+        A connection is idle for one round trip between two responses. If
+        requests take many round trips, the link is therefore full, and more
+        of them would only delay ranges (as in TCP Vegas).
+        """
         self.seconds = max(seconds, 0.8 * self.seconds)
         self.max_bytes = min(blocks.MAX_RESPONSE_BYTES, 2 * self.max_bytes)
-        if seconds > _LONG_SECONDS:
+        round_trips = seconds / (rtt + _WORK_SECONDS)
+        if round_trips > _MANY_ROUND_TRIPS:
             self.window = max(_MIN_WINDOW, self.window - 1)
-        elif seconds < _SHORT_SECONDS and filled_window:
+        elif round_trips < _FEW_ROUND_TRIPS and filled_window:
             self.window = min(_MAX_WINDOW, self.window + 1)
 
 
@@ -231,17 +241,23 @@ class Schedule:
             demand.on_end()
 
     def record_response(
-        self, request: Request, lacking: Names, has_data: bool, now: float
+        self,
+        request: Request,
+        lacking: Names,
+        has_data: bool,
+        now: float,
+        rtt: float = 0.0,
     ) -> None:
         """Free the connection of a request, whose chunks remain claimed.
 
         :param lacking: the requested chunks that the source does not have
+        :param rtt: the round-trip time to the source in seconds
         """
         request.is_open = False
         source, number = request.source, request.number
         if has_data and not request.is_urgent and blocks.is_data(number):
             self.links[source.node].record_success(
-                now - request.started_at, request.filled_window
+                now - request.started_at, rtt, request.filled_window
             )
         for demand in self.demands_of(request.download) if lacking else ():
             if number in demand.wanted:

@@ -196,7 +196,9 @@ class Dispatcher:
                     now,
                 )
                 has_data = bool(response.chunks or response.encoded)
-                schedule.record_response(request, lacking, has_data, now)
+                schedule.record_response(
+                    request, lacking, has_data, now, source.peer.rtt or 0.0
+                )
 
         with self._lock:
             max_bytes = self._schedule.links[source.node].max_bytes

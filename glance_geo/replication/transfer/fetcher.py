@@ -48,6 +48,8 @@ _ATTEMPTS = 3
 # How often a waiting caller lets the schedule look for overdue requests, and
 # how often a stalled read is retried.
 _POLL_SECONDS = 0.25
+# How often a read-ahead checks for the segment that lists its next blocks.
+_SEGMENT_SECONDS = 0.03
 # Blocks that are requested ahead of a reader. On a full store, they have to
 # fit into memory.
 _READ_AHEAD, _MIN_READ_AHEAD = 48, 4
@@ -340,15 +342,18 @@ class Fetcher:
             'list them'
         )
 
-    def _read_ahead(self, caller: _Caller) -> None:
-        """Request the blocks that follow a reader's position."""
+    def _read_ahead(self, caller: _Caller) -> bool:
+        """Request the blocks that follow a reader's position.
+
+        :returns: True if more can be requested once a segment has arrived
+        """
         download, reading, index = (
             caller.download,
             caller.reading,
             caller.download.index,
         )
         if reading is None:
-            return
+            return False
         with self._dispatcher.changing() as schedule:
             demand, planned = download.read_ahead.get(
                 reading.reader, (None, set())
@@ -361,6 +366,7 @@ class Fetcher:
             demand.expires_at = self._clock.monotonic() + _READER_SECONDS
         wanted: dict[int, set[bytes]] = collections.defaultdict(set)
         numbers: list[int] = []
+        lacks_segment = True
         with contextlib.suppress(errors.ChunkMissing):
             segments = index.segments_between(reading.start, reading.stop)
             for segment in segments[:_READ_AHEAD_SEGMENTS]:
@@ -372,7 +378,9 @@ class Fetcher:
                 numbers += index.numbers_in(
                     segment, reading.start, reading.stop
                 )
-        for number in numbers[: self._read_ahead_blocks(download)]:
+            lacks_segment = False
+        limit = self._read_ahead_blocks(download)
+        for number in numbers[:limit]:
             if number not in planned:
                 planned.add(number)
                 block = index.block(number)
@@ -384,6 +392,7 @@ class Fetcher:
             with self._dispatcher.changing():
                 for number, names in missing.items():
                     demand.wanted.setdefault(number, set()).update(names)
+        return lacks_segment and len(numbers) < limit
 
     def _read_ahead_blocks(self, download: ImageDownload) -> int:
         if download.project is None:
@@ -424,6 +433,9 @@ class Fetcher:
         sink = caller.download.sink
         if not (names := set[bytes]().union(*wanted.values())):
             return {}
+        # A reader must not wait for the writer's lock if it needs nothing.
+        if not (caller.is_pull or sink.missing(names)):
+            return {}
         missing = sink.reuse(names)
         held = sink.in_memory(missing)
         if held and caller.is_pull:
@@ -441,8 +453,6 @@ class Fetcher:
         reads_ahead = bool(awaited) and any(map(blocks.is_data, wanted))
         missing = self._missing(caller, wanted)
         with self._demand(caller, missing, awaited) as waiter:
-            if reads_ahead:
-                self._read_ahead(caller)
             self._wait(caller, waiter, reads_ahead)
 
     @contextlib.contextmanager
@@ -489,12 +499,15 @@ class Fetcher:
     ) -> None:
         """Block until a demand has ended, and raise its error if it failed."""
         download, demand = caller.download, waiter.demand
-        while not self._clock.wait(waiter.ended, _POLL_SECONDS):
+        while True:
+            is_short = reads_ahead and self._read_ahead(caller)
+            if self._clock.wait(
+                waiter.ended, _SEGMENT_SECONDS if is_short else _POLL_SECONDS
+            ):
+                break
             if caller.stopped():
                 raise _Stopped
             self._dispatcher.refresh(download)
-            if reads_ahead:
-                self._read_ahead(caller)
             self._dispatcher.poll()
         if isinstance(demand.error, errors.ChunkMissing):
             raise self._interrupted(download) from demand.error

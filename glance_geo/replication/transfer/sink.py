@@ -124,10 +124,11 @@ class GroupWriter:
     def _commit(self, project: str, group: Collection[_Write]) -> None:
         try:
             session = self._session(project)
-            for write in group:
-                for name in session.unknown(list(write.chunks)):
-                    session.put(name, *write.chunks[name])
-                    write.added.append(len(write.chunks[name].stored))
+            writes = {name: write for write in group for name in write.chunks}
+            for name in session.unknown(list(writes)):
+                chunk = writes[name].chunks[name]
+                session.put(name, *chunk)
+                writes[name].added.append(len(chunk.stored))
             session.flush()
             self.chunks_received += sum(len(write.chunks) for write in group)
         except Exception as error:

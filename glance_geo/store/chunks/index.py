@@ -288,17 +288,18 @@ class ChunkIndex(IndexDatabase):
             in_domain = {
                 name for name, row_domain, _ in rows if row_domain == domain
             }
-            connection.executemany(
-                'UPDATE chunks SET epoch = ?1 WHERE name = ?2 AND scope = ?3 '
-                'AND epoch < ?1',
-                [(epoch, name, domain) for name in in_domain],
+            # One statement each, because each step releases the GIL.
+            connection.execute(
+                'UPDATE chunks SET epoch = ?1 WHERE scope = ?2 AND epoch < ?1 '
+                f'AND name IN ({_placeholders(names)})',
+                [epoch, domain, *names],
             )
             shared = {name for name, _, _ in rows} - in_domain
-            connection.executemany(
+            connection.execute(
                 'INSERT INTO chunks SELECT name, ?, pack, offset, stored, '
-                f'raw, codec, ? FROM chunks WHERE name = ? AND scope = '
-                f'{SHARED}',
-                [(domain, epoch, name) for name in shared],
+                f'raw, codec, ? FROM chunks WHERE scope = {SHARED} AND name '
+                f'IN ({_placeholders(list(shared))})',
+                [domain, epoch, *shared],
             )
             return in_domain | shared
 
