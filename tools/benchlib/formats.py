@@ -74,9 +74,9 @@ _COLUMNS = {
     'first_bytes': 'bytes',
     'cpu_per_gb': 'CPU/GB',
     'minimal_cpu_per_gb': 'minimal',
-    'update_seconds': 'update s',
-    'update_bytes': 'bytes',
-    'update_cpu': 'CPU s',
+    'updated_seconds': 'update s',
+    'updated_bytes': 'bytes',
+    'updated_cpu': 'CPU s',
     'cold_seconds': 'cold s',
     'cold_bytes': 'bytes',
     'range_seconds': 'range s',
@@ -293,11 +293,11 @@ class RemoteReads:
             _TIMEOUT_SECONDS,
         )
 
-    def update(self, part: str = 'update') -> Figures:
+    def update(self, prefix: str = 'updated') -> Figures:
         """Download the update."""
         self._restart(_READER)
         figures = self._read(self._update, self._files[1], False)
-        names = f'{part}_seconds', f'{part}_bytes', f'{part}_cpu'
+        names = f'{prefix}_seconds', f'{prefix}_bytes', f'{prefix}_cpu'
         return dict(zip(names, figures, strict=True))
 
     def cold(self) -> Figures:

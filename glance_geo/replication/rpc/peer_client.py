@@ -410,11 +410,13 @@ class PeerClient:
         :param on_received: called with the length of each piece of the
             response as it arrives; may raise an exception to abort it
         """
-        started_at = self._clock.monotonic()
+        started_at, before = self._clock.monotonic(), self.bytes_received
         with self._request(messages.BLOCK, request) as response:
             body = self._body(response, size + _TEXT_MAXIMUM, on_received)
         if len(body) >= _MEASURABLE:
-            self._rate.add(len(body), self._clock.monotonic() - started_at)
+            # Include the requests that have shared the link with this one.
+            seconds = self._clock.monotonic() - started_at
+            self._rate.add(self.bytes_received - before, seconds)
         return messages.decode(body, BlockResponse, "the peer's block")
 
     def get_site_status(self) -> bytes:

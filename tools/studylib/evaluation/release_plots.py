@@ -4,10 +4,11 @@
 import json
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import NamedTuple
 
 import matplotlib
-from benchlib.formats import LocalRead, RemoteRead
+from benchlib.formats import LocalRead
 from geolab.processes import LabError
 from matplotlib.figure import Figure
 
@@ -72,7 +73,7 @@ def _charts(directory: Path) -> dict[str, BarChart]:
     )
     megabytes = {name: size / 1e6 for name, size in fast['sizes'].items()}
     remote = {
-        f'{_FORMATS[name]},\n{_LINKS[link]}': RemoteRead(**read)
+        f'{_FORMATS[name]},\n{_LINKS[link]}': SimpleNamespace(**read)
         for link, reads in (slow['remote'] | fast['remote']).items()
         for name, read in reads.items()
     }
