@@ -4,17 +4,22 @@
 All of it with images in the geo store, and again with images in IPFS.
 """
 
+import contextlib
 import hashlib
 import json
+import os
 import random
+import signal
 import uuid
 
 import pytest
+from geolab import processes
 
 from tests.support import kubo
 from tests.support.labs import (
     Client,
     Stores,
+    ask_agent,
     collect,
     command,
     figures,
@@ -109,20 +114,46 @@ def test_an_empty_image(sites):
     assert rennes.read(image).content == b''
 
 
+@contextlib.contextmanager
+def limited(lab, site, rate):
+    """Set ``transfer_rate`` at a site while the enclosed block runs."""
+    path = lab.directory / site / 'etc' / 'glance-api.conf'
+    original, running = path.read_text(), processes.running(lab.directory)
+    (agent,) = (pid for pid in running if running[pid] == f'{site}/agent')
+
+    def limit():
+        received = ask_agent(lab, site, '/status')['transfers']['received']
+        return received['rate_limits'].get('', 0)
+
+    def configure(text, expected):
+        path.write_text(text)
+        os.kill(agent, signal.SIGHUP)
+        wait(lambda: limit() == expected)
+
+    configure(f'{original}\n[glance_geo]\ntransfer_rate = {rate}\n', rate)
+    try:
+        yield
+    finally:
+        configure(original, 0)
+
+
 def test_streaming_begins_before_the_image_has_arrived(lab, sites, geo_only):
     paris, rennes, _ = sites
-    data = data_of(60_000_000, 9)
+    data = data_of(30_000_000, 9)
     image = paris.create(data=data)
     rennes.wait_active(image)
-    with rennes.http.stream('GET', f'/v2/images/{image}/file') as answer:
-        pieces = answer.iter_bytes(65536)
-        head = next(pieces)
-        chunks_at_start = figures(lab, 'rennes').chunks
-        assert head == data[: len(head)]
-        rest = b''.join(pieces)
-    assert head + rest == data
-    # Chunks of other tests are there too; this image alone has over 1,400.
-    assert chunks_at_start < figures(lab, 'rennes').chunks - 200
+    before = figures(lab, 'rennes').stored_bytes
+    with contextlib.ExitStack() as stack:
+        # Without a limit, the read-ahead takes the whole image in a moment.
+        with limited(lab, 'rennes', 1_000_000):
+            answer = stack.enter_context(
+                rennes.http.stream('GET', f'/v2/images/{image}/file')
+            )
+            pieces = answer.iter_bytes(65536)
+            head = next(pieces)
+            arrived = figures(lab, 'rennes').stored_bytes - before
+        assert head + b''.join(pieces) == data
+    assert arrived < 0.9 * len(data)
 
 
 def test_the_openstack_client_does_everything_at_every_site(

@@ -13,7 +13,7 @@ import time
 
 import pytest
 
-from tests.support.labs import Client, Lab, command, restart_with, wait
+from tests.support.labs import Client, Lab, command, wait
 
 pytestmark = [
     pytest.mark.long,
@@ -26,13 +26,6 @@ pytestmark = [
         not os.path.exists('/dev/net/tun'), reason='needs TUN devices'
     ),
 ]
-_WITHOUT_HEDGING = """
-import functools
-from glance_geo.replication import settings
-settings.AgentSettings = functools.partial(
-    settings.AgentSettings, hedge_budget=0
-)
-"""
 
 
 @pytest.fixture(scope='module')
@@ -60,7 +53,6 @@ def rtt_ms(lab):
 
 
 def test_an_image_crosses_a_shaped_link(lab, rng):
-    restart_with(lab, 'rennes', 'agent', _WITHOUT_HEDGING)
     paris, rennes = Client(lab, 'paris'), Client(lab, 'rennes')
     data = rng.randbytes(6_000_000)
     image = paris.create(data=data)
