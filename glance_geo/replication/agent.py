@@ -209,7 +209,9 @@ class Agent:
                 messages.BLOCK.bind(self.block_server),
                 messages.JOIN.bind(sync.joins),
                 messages.PROBE.bind(
-                    lambda _, request: sync.liveness.handle_probe(request)
+                    lambda caller, request: sync.liveness.handle_probe(
+                        caller.site, request
+                    )
                 ),
                 messages.LEAVE.bind(sync.leaves),
                 messages.PROGRESS.bind(
@@ -219,11 +221,7 @@ class Agent:
                         )
                     )
                 ),
-                messages.LEASES.bind(
-                    lambda caller, request: storage.leases.grant(
-                        caller.site, request
-                    )
-                ),
+                messages.LEASES.bind(storage.lease_handler),
             ],
         )
 

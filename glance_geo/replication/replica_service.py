@@ -17,6 +17,7 @@ from glance_geo.replication.replicas.glance_backend import (
 )
 from glance_geo.replication.replicas.index_pages import ReportCompactor
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend, IPFSStore
+from glance_geo.replication.replicas.lease_relay import LeaseHandler
 from glance_geo.replication.replicas.leases import (
     DrainLeases,
     LeaseClient,
@@ -71,6 +72,9 @@ class ReplicaService:
         records = sync.record_cache.records
         uncached = sync.record_cache.uncached
         self.leases = LeaseManager(runtime, site, uncached, store)
+        self.lease_handler = LeaseHandler(
+            uncached, self.leases, contacts.peers, contacts.nodes
+        )
         self.ipfs = ipfs = IPFSBackend(
             runtime, site, node, records, ipfs_store
         )

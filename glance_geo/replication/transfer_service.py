@@ -10,11 +10,12 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.replicas.inventory import ReplicaChanges
+from glance_geo.replication.replicas.lease_relay import route_to
+from glance_geo.replication.replicas.leases import Grantor
 from glance_geo.replication.replicas.sources import (
     SourceFinder,
     SourceResolver,
 )
-from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.transfer import encoder
@@ -111,7 +112,7 @@ class TransferService:
             )
 
     # -- source selection -------------------------------------------------
-    def lease_grantors(self, image: str, manifest: bytes) -> list[PeerClient]:
+    def lease_grantors(self, image: str, manifest: bytes) -> list[Grantor]:
         """Return the peers that can be asked for a lease on a replica, best
         first.
 
@@ -122,7 +123,7 @@ class TransferService:
         """
         members = self._peers.members()
         return [
-            peer
+            route_to(peer, self._peers)
             for peer in self.sources.order(image, manifest)
             if peer.site in members
         ]

@@ -158,8 +158,8 @@ class Node:
             [
                 *self._handlers.endpoints(),
                 messages.PROBE.bind(
-                    lambda _, request: self.service.liveness.handle_probe(
-                        request
+                    lambda caller, request: self.service.liveness.handle_probe(
+                        caller.site, request
                     )
                 ),
             ],

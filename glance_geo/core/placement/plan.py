@@ -28,7 +28,8 @@ _SLOW_SITE_FACTOR = 7
 class Coordination:
     """Decides which images the local site makes the placement decisions for.
 
-    :ivar unreachable: the members that the local site cannot reach
+    :ivar unreachable: the members that the local site cannot reach, not even
+        through a core site
     :ivar successor: the core site that takes the place of a retired home site
     """
 
@@ -123,6 +124,8 @@ class ImageState:
         no longer expected
     :ivar prefetch_requests: the requests by site name
     :ivar excluded_sites: sites that must not be selected for this image
+    :ivar cut_off_sites: sites to which no allowed path carries the image, so
+        that they are selected only if no other site can replace them
     :ivar replicas: None if the replica reports were not read
     """
 
@@ -136,6 +139,7 @@ class ImageState:
     )
     excluded_sites: frozenset[str] = frozenset()
     replicas: CompleteReplicas | None = None
+    cut_off_sites: frozenset[str] = frozenset()
 
 
 @dataclasses.dataclass(frozen=True)
@@ -355,7 +359,7 @@ def _planner_images(
         replicas = image.replicas or CompleteReplicas()
         # The home site has or will have the image, and never evicts it.
         home = spec.home if spec.home in cluster.zones else None
-        yield PlannerImage(
+        planned = PlannerImage(
             image.id,
             # Use the logical size until a complete replica exists.
             replicas.stored_bytes or spec.size,
@@ -373,6 +377,13 @@ def _planner_images(
                 image.id, spec.home
             ),
         )
+        if avoided := image.cut_off_sites - planned.complete_at:
+            cautious = dataclasses.replace(
+                planned, full_sites=planned.full_sites | avoided
+            )
+            if not cluster.planner.plan(cautious).shortfall:
+                planned = cautious
+        yield planned
 
 
 def _avoid_unconfirmed_sites(

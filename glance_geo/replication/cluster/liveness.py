@@ -5,14 +5,17 @@ Each site monitors its gossip peers (``core.failure_detector``). If a peer does
 not respond, the site asks a few others about it (an indirect probe), so that a
 broken link is not mistaken for a failed site. Monitoring all sites would not
 scale to hundreds, so the remaining sites are probed only on demand.
+
+A site that a core site reaches remains usable, because core sites relay image
+data and lease requests.
 """
 
 import collections
 import math
 from collections.abc import Collection, Iterable, Mapping
-from typing import Any
 
 from glance_geo.core import errors
+from glance_geo.core.roles import Role
 from glance_geo.replication.cluster.peers import (
     LivenessState,
     Peer,
@@ -133,13 +136,12 @@ class LivenessMonitor:
                 if site in unreachable
                 else None
             )
+            peer.last_relay = peer.relay or peer.last_relay
 
     def _probe_indirectly(
         self, unreachable: Collection[str]
-    ) -> dict[str, Mapping[str, Any]]:
-        """Ask some peers about unreachable sites. Return, for each peer, which
-        of the sites it reaches.
-        """
+    ) -> dict[PeerClient, ProbeResponse]:
+        """Ask some peers about unreachable sites; return their responses."""
         peers = sorted(
             (
                 peer.client
@@ -151,7 +153,7 @@ class LivenessMonitor:
         # Ask both near and far peers, because the near ones may be on this
         # side of a partition. Rotate them, because no peer knows all sites.
         # Also ask the peers that reached a site last time, so that its state
-        # does not flap.
+        # does not flap, and a core site, which could relay.
         step = -(-len(peers) // _WITNESSES) or 1
         turn = int(self._clock.monotonic() / _WATCH_SECONDS) % step
         reached_by = {
@@ -159,43 +161,55 @@ class LivenessMonitor:
             for peer in self._peers.values()
         }
         before = [peer for peer in peers if peer.site in reached_by]
+        cores = [*filter(_is_core, peers)]
         peers = [
-            *peers[turn::step],
-            *(
-                peer
-                for peer in before[:_WITNESSES]
-                if peer not in peers[turn::step]
-            ),
+            *dict.fromkeys(
+                [*peers[turn::step], *before[:_WITNESSES], *cores[:1]]
+            )
         ]
-        request = ProbeRequest(
-            sorted(unreachable)[: messages.MAX_PROBED_SITES]
-        )
+        sites, limit = sorted(unreachable), messages.MAX_PROBED_SITES
 
-        def ask(peer: PeerClient) -> dict[str, bool] | None:
-            try:
-                return peer.call(messages.PROBE, request).reached
-            except errors.GeoError:
-                return None  # this peer may be down as well
+        def ask(peer: PeerClient) -> ProbeResponse | None:
+            reached, relayed = dict[str, bool](), []
+            for start in range(0, len(sites), limit):
+                request = ProbeRequest(sites[start : start + limit])
+                try:
+                    response = peer.call(messages.PROBE, request)
+                except errors.GeoError:
+                    return None  # this peer may be down as well
+                reached |= response.reached
+                relayed += response.relayed
+            return ProbeResponse(reached, relayed)
 
         responses = self._runtime.map('probe', ask, peers, _WITNESSES)
         return {
-            peer.site: response
+            peer: response
             for peer, response in zip(peers, responses, strict=True)
             if response is not None
         }
 
     # -- request handling -------------------------------------------------
-    def handle_probe(self, request: ProbeRequest) -> ProbeResponse:
+    def handle_probe(
+        self, caller: str, request: ProbeRequest
+    ) -> ProbeResponse:
         """Handle a peer's indirect probe: report which of the listed sites
         this site can reach.
         """
-        reached, unknown = {}, []
+        reached, relayed, unknown = {}, [], []
         for site in request.sites:
             peer = self._peers.get(site)
             if peer is None or peer.retired:
                 continue
+            # A claim is passed on only once, so that it cannot circulate.
+            if (
+                peer.relay not in (None, caller)
+                and peer.indirect_liveness().relays == 1
+            ):
+                relayed.append(site)
             if peer.reachable is False or self._answers(peer):
                 reached[site] = bool(peer.reachable)
+            elif peer.reachable and peer.has_sent_request:
+                reached[site] = True
             else:
                 unknown.append(peer)
         now = self._clock.monotonic()
@@ -203,12 +217,16 @@ class LivenessMonitor:
             self._proxy_probe_due = now + _PROXY_PROBE_SECONDS
             # Probe now, so that a repeated request gets a result.
             unknown[0].schedule_probe()
-        return ProbeResponse(reached)
+        return ProbeResponse(reached, relayed)
+
+
+def _is_core(peer: PeerClient) -> bool:
+    return peer.certificate is not None and peer.certificate.role is Role.CORE
 
 
 def _evaluate(
     site: str,
-    reports: Mapping[str, Mapping[str, Any]],
+    reports: Mapping[PeerClient, ProbeResponse],
     previous: SiteLiveness | None,
 ) -> SiteLiveness:
     """Decide whether an unreachable site is suspect or down.
@@ -216,10 +234,17 @@ def _evaluate(
     :param reports: for each peer that responded, which sites it reaches
     :param previous: the result of the previous indirect probe, if any
     """
-    witnesses = [peer for peer, reached in reports.items() if site in reached]
-    for witness in witnesses:
-        if reports[witness][site]:
-            return SiteLiveness(LivenessState.SUSPECT, witness)
+    witnesses = [peer for peer in reports if site in reports[peer].reached]
+    cores = [*filter(_is_core, witnesses)]
+    for relays, reaching in (
+        (1, [peer for peer in cores if reports[peer].reached[site]]),
+        (2, [peer for peer in cores if site in reports[peer].relayed]),
+        (0, [peer for peer in witnesses if reports[peer].reached[site]]),
+    ):
+        if reaching:
+            return SiteLiveness(
+                LivenessState.SUSPECT, reaching[0].site, relays
+            )
     if witnesses:
         return SiteLiveness(LivenessState.DOWN)
     if reports and previous is not None:

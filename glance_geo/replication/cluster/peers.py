@@ -35,9 +35,8 @@ _DOWNTIME_KEY = 'absences'
 # Downtime is persisted in full hours, and counting resumes from there after a
 # restart.
 _HOUR_SECONDS = 3600.0
-# Weight of downtime while another site claims to reach the site. The claim may
-# be wrong or malicious, and this site still cannot download image data from
-# there.
+# Weight of downtime while only an edge site claims to reach the site. The
+# claim may be malicious, and an edge site does not relay image data.
 _INDIRECT_WEIGHT = 1 / 7
 # Sites that are not gossip peers are probed at this interval and in batches of
 # this size, which limits the traffic in large clusters.
@@ -64,10 +63,13 @@ class SiteLiveness(NamedTuple):
 
     :ivar reached_by: another site that can reach it although this site cannot,
         or None
+    :ivar relays: the number of core sites on the path through ``reached_by``;
+        0 if that is an edge site
     """
 
     state: LivenessState
     reached_by: str | None = None
+    relays: int = 0
 
 
 class Peer:
@@ -91,6 +93,8 @@ class Peer:
     :ivar answered: monotonic time of the last successful exchange
     :ivar indirect_result: the result of asking other sites about this one;
         None unless the peer was unreachable at the last indirect probe
+    :ivar last_relay: the latest ``relay`` since the peer became unreachable.
+        It outlasts an outage of that core site.
     :ivar probe_due: True from ``schedule_probe`` until the probe was sent
     :ivar probe_scheduled: wakes the task that sends the probe
     """
@@ -112,6 +116,7 @@ class Peer:
         self.estimated_rtt: float | None = None
         self.tried = self.answered = self._requested_at = -math.inf
         self.indirect_result: SiteLiveness | None = None
+        self.last_relay: str | None = None
         self.probe_due = False
         self.probe_scheduled = Signal()
         self._clock = clock
@@ -163,6 +168,14 @@ class Peer:
             return LivenessState.DEAD
         return self.indirect_liveness().state
 
+    @property
+    def relay(self) -> str | None:
+        """The core site that reaches the peer, if this node does not."""
+        result = self.indirect_result
+        if result is None or not result.relays or self.reachable:
+            return None
+        return result.reached_by
+
     def indirect_liveness(self) -> SiteLiveness:
         """Return whether the peer is suspect or down, given that it does not
         respond to this node.
@@ -190,7 +203,7 @@ class Peer:
         """
         has_recovered = not self.reachable or self.is_doubtful
         self._failure_detector.record_success()
-        self.error, self.reachable = None, True
+        self.error, self.reachable, self.last_relay = None, True, None
         self.tried = self.answered = self._clock.monotonic()
         return has_recovered
 
@@ -469,7 +482,12 @@ def _downtime_weight(peer: Peer, since: float) -> float | None:
     """
     if peer.reachable is None:
         return None
-    if peer.reachable or peer.answered >= since or peer.has_sent_request:
+    if (
+        peer.reachable
+        or peer.relay
+        or peer.answered >= since
+        or peer.has_sent_request
+    ):
         return 0.0
     is_reached_indirectly = peer.indirect_liveness().reached_by is not None
     return _INDIRECT_WEIGHT if is_reached_indirectly else 1.0

@@ -609,7 +609,18 @@ class PlacementController(ImageController):
         return frozenset(
             site
             for site, peer in self._peers.items()
-            if site in self._sites and peer.reachable is reachable
+            if site in self._sites
+            and peer.reachable is reachable
+            and not peer.relay
+        )
+
+    def _cut_off_sites(self, image_info: ImageInfo) -> frozenset[str]:
+        """Return the sites behind a core site that may not relay an image."""
+        placement = decisions.Placement(self._records, image_info)
+        return frozenset(
+            site
+            for site, peer in self._peers.items()
+            if peer.relay and placement.denial(peer.relay)
         )
 
     def _coordination(self) -> plan.Coordination:
@@ -730,6 +741,9 @@ class PlacementController(ImageController):
                 if summary.prefetch_expires_at is None
                 else decisions.prefetch_requests(placements.get(image)),
                 excluded_sites=self._exclusions.for_image(image),
+                cut_off_sites=self._cut_off_sites(infos[image])
+                if image in infos
+                else frozenset(),
             )
             for image, summary in summaries.items()
         ], infos

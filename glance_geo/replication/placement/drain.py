@@ -58,11 +58,15 @@ from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.cluster.peers import Peer, PeerTable
 from glance_geo.replication.placement import home
 from glance_geo.replication.placement.controller import WriteNotifier
-from glance_geo.replication.replicas.leases import DrainLeases, LeaseNeed
+from glance_geo.replication.replicas.lease_relay import route_to
+from glance_geo.replication.replicas.leases import (
+    DrainLeases,
+    Grantor,
+    LeaseNeed,
+)
 from glance_geo.replication.rpc import messages
 from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.rpc.node_clients import NodeClients
-from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.backoff import Backoff
 from glance_geo.replication.runtime.clock import Clock
 from glance_geo.replication.runtime.runtime import Runtime
@@ -553,7 +557,12 @@ class ImageHandoff:
         required = self._keepers(image_info, members)
         full = self._full_sites(image_info.image, others, required)
         near = [peer.site for peer in _nearest(self._peers, members)]
-        if receiving := sorted((required - full).intersection(near)):
+        relayed = [
+            peer.site
+            for peer in _relayed(self._peers, members)
+            if peer.relay and not placement.denial(peer.relay)
+        ]
+        if receiving := sorted((required - full) & {*near, *relayed}):
             raise HandoffPending(
                 f'being replicated to site {", ".join(receiving)}'
             )
@@ -572,7 +581,9 @@ class ImageHandoff:
                 'not enough free space for the image at site '
                 f'{", ".join(sorted(full))}'
             )
-        targets = [site for site in near if site in allowed - full][:_NEAREST]
+        usable = allowed - full
+        sites = relayed if usable.isdisjoint(near) else near
+        targets = [site for site in sites if site in usable][:_NEAREST]
         if not targets:
             raise HandoffPending(_NO_REACHABLE_SITE)
         # Distribute the images among the nearest sites.
@@ -987,13 +998,16 @@ class DrainController:
             else:
                 state.mark_done(image)
 
-    def _reachable_nodes(
-        self, staying: Set[str]
-    ) -> dict[NodeName, PeerClient]:
-        """Return the nodes of reachable, non-draining sites, nearest first."""
+    def _reachable_nodes(self, staying: Set[str]) -> dict[NodeName, Grantor]:
+        """Return the nodes of reachable, non-draining sites, nearest first,
+        and then those that a core site reaches.
+        """
         return {
-            node: client
-            for peer in _nearest(self._peers, staying)
+            node: route_to(client, self._peers)
+            for peer in (
+                *_nearest(self._peers, staying),
+                *_relayed(self._peers, staying),
+            )
             for node, client in self._nodes.for_site(peer.client).items()
         }
 
@@ -1073,6 +1087,13 @@ def _nearest(peers: Mapping[str, Peer], sites: Collection[str]) -> list[Peer]:
         ),
         key=lambda peer: (peer.distance or math.inf, peer.site),
     )
+
+
+def _relayed(peers: Mapping[str, Peer], sites: Collection[str]) -> list[Peer]:
+    """Return the peers among some sites that only a core site reaches."""
+    return [
+        peer for site, peer in peers.items() if site in sites and peer.relay
+    ]
 
 
 def _first(reasons: Mapping[str, str]) -> dict[str, str]:

@@ -10,7 +10,8 @@
 - ``eviction`` checks for space and evicts replicas; ``release`` and
   ``maintenance`` free the space of unneeded data
 - ``trash`` measures the trash, and detects mass deletions
-- ``leases`` grants and requests commitments to keep replicas
+- ``leases`` grants and requests commitments to keep replicas, and
+  ``lease_relay`` passes the requests through core sites
 - ``inventory`` counts the local chunks, ``reporter`` writes replica reports,
   and ``index_pages`` compacts them
 - ``progress``, ``remote_progress`` and ``replica_status`` show where an image

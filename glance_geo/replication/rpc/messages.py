@@ -274,9 +274,13 @@ class ProbeRequest(Message, frozen=True):
 
 
 class ProbeResponse(Message, frozen=True):
-    """Whether the peer reaches each site; omits sites of unknown state."""
+    """Whether the peer reaches each site; omits sites of unknown state.
+
+    :ivar relayed: the sites that it reaches only through one core site
+    """
 
     reached: Annotated[dict[Name, bool], Meta(max_length=MAX_PROBED_SITES)]
+    relayed: Annotated[list[Name], Meta(max_length=MAX_PROBED_SITES)] = []
 
 
 # -- image data ---------------------------------------------------------------
@@ -408,12 +412,16 @@ class LeaseRequest(Message, frozen=True):
 
     :ivar replicas: the image and the manifest of each replica
     :ivar shard: if set, the node keeps only its site's shard of each replica
+    :ivar target: if set, a core site forwards the request to this node or site
+    :ivar senders: the sites from which core sites have forwarded the request
     """
 
     replicas: Annotated[
         list[tuple[ImageId, Hash]], Meta(max_length=MAX_LEASES)
     ]
     shard: ShardLayout | None = None
+    target: Name | None = None
+    senders: Annotated[list[Name], Meta(max_length=MAX_RELAYS)] = []
 
 
 class LeaseResponse(Message, frozen=True):
