@@ -420,11 +420,14 @@ class Schedule:
         }
         if is_free and not any(is_free.values()):
             return None
+        # A demand on behalf of another node must not wait for a request that
+        # may in turn wait for that demand, as when two nodes ask each other.
         running = [
             request
             for request in self.requests
             if request.download.scope == demand.download.scope
             and not request.is_cancelled
+            and request.relays <= demand.relays
         ]
         for number, wanted in list(demand.wanted.items()):
             claims = [r for r in running if not r.names.isdisjoint(wanted)]

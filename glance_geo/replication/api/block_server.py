@@ -326,7 +326,11 @@ class BlockServer:
         try:
             chunks = relay.result()
         except errors.GeoError as error:
-            raise errors.PeerRefused(
+            is_paused = (
+                isinstance(error, errors.ImageDataUnavailable)
+                and error.is_paused
+            )
+            raise (errors.TransferPaused if is_paused else errors.PeerRefused)(
                 f'site {self._site} cannot relay the data: {error}'
             ) from error
         sizes = [len(chunk.stored) for chunk in chunks.values()]

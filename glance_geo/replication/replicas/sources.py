@@ -26,8 +26,6 @@ _SECONDS = 2.0
 _COMPLETE, _HOME, _PARTIAL, _UNKNOWN = range(4)
 # Maximum number of nodes tried that never responded and report no replica.
 _MAX_UNPROVEN = 3
-# Maximum number of core nodes that are asked to relay an image.
-_MAX_RELAYS = 3
 
 
 class _Node(NamedTuple):
@@ -38,6 +36,7 @@ class _Node(NamedTuple):
     :ivar is_same_site: whether the node belongs to this site
     :ivar is_suspect: its last request failed, so other nodes are tried first
     :ivar is_down: it is considered unreachable, beyond one lost response
+    :ivar relay: the core site that reaches it, if this node does not
     """
 
     name: NodeName
@@ -46,6 +45,12 @@ class _Node(NamedTuple):
     is_same_site: bool
     is_suspect: bool
     is_down: bool
+    relay: str | None = None
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the last request of any kind failed."""
+        return self.is_suspect or self.peer.is_unresponsive
 
 
 class LinkLoad(Protocol):
@@ -103,7 +108,15 @@ class SourceFinder:
                 else:
                     is_suspect = is_down = peer.is_unresponsive
                 distance = peer.rtt or remote.distance or 0.0
-                yield _Node(name, peer, distance, False, is_suspect, is_down)
+                yield _Node(
+                    name,
+                    peer,
+                    distance,
+                    False,
+                    is_suspect,
+                    is_down,
+                    remote.relay,
+                )
 
     def _read_reports(
         self, nodes: Iterable[NodeName], image_info: ImageInfo, manifest: bytes
@@ -170,17 +183,18 @@ class SourceFinder:
         unreachable nodes and all others.
         """
         rank = self._recent_rank(image_info, manifest)
+        ranked = self._ranked(image_info, manifest)
+        relays = self._relays(image_info, ranked, rank)
+        has_relay = Relay.ALLOWED in relays.values()
 
         def source_rank(node: _Node) -> SourceRank | None:
-            if node.is_down:
+            if node.is_down or (has_relay and node.has_failed):
                 return None
             if node.is_same_site:
                 return SourceRank.SAME_SITE
             is_complete = rank.get(node.name) in (_COMPLETE, _HOME)
             return SourceRank.COMPLETE if is_complete else None
 
-        ranked = self._ranked(image_info, manifest)
-        relays = self._relays(image_info, ranked, rank)
         return [
             Candidate(
                 node.name, node.peer, source_rank(node), relays.get(node.name)
@@ -196,34 +210,36 @@ class SourceFinder:
     ) -> dict[NodeName, Relay]:
         """Return the core nodes that might reach a replica that this node
         cannot reach, such as the hub between two spokes.
+
+        These are the nodes that report reaching it. If none of them is usable,
+        and its site is not known to be down, one other is worth a try.
         """
-        unreachable = {
-            node.peer.site
+        holders = [
+            peer
             for node in ranked
-            if node.is_suspect or node.peer.is_unresponsive
-        }
-        states = (
-            peer.state
-            for node in ranked
-            if node.peer.site in unreachable
+            if node.has_failed
             and rank.get(node.name, _UNKNOWN) != _UNKNOWN
             and (peer := self._peers.get(node.peer.site))
-        )
-        if {*states} <= {LivenessState.DOWN, LivenessState.DEAD}:
+            and peer.state not in (LivenessState.DOWN, LivenessState.DEAD)
+        ]
+        if not holders:
             return {}
+        reaching = {peer.last_relay for peer in holders}
         placement = decisions.Placement(self._records, image_info)
-        relays = {
-            node.name: Relay.FORBIDDEN
+        cores = {
+            node: Relay.FORBIDDEN
             if placement.denial(node.peer.site)
             else Relay.ALLOWED
             for node in ranked
-            if not (node.is_same_site or node.peer.site in unreachable)
+            if not node.is_same_site
+            and (node.peer.site in reaching or not node.has_failed)
             and decisions.is_core_site(self._records, node.peer.site)
         }
-        allowed = [name for name in relays if relays[name] is Relay.ALLOWED]
-        return {
-            name: relays[name] for name in (allowed or [*relays])[:_MAX_RELAYS]
-        }
+        chosen = [node for node in cores if node.peer.site in reaching]
+        allowed = [node for node in cores if cores[node] is Relay.ALLOWED]
+        if all(node.has_failed for node in chosen if node in allowed):
+            chosen = allowed[:1] + chosen or [*cores][:1]
+        return {node.name: cores[node] for node in chosen}
 
     def _ranked(self, image_info: ImageInfo, manifest: bytes) -> list[_Node]:
         """Return the nodes that may have an image's data, best first.
@@ -231,11 +247,15 @@ class SourceFinder:
         The order is: nodes of this site, complete replicas, the home site,
         partial replicas, and all others, because reports can be out of date.
         Within a group, unsaturated links and nearer nodes come first. Suspect
-        nodes come last.
+        nodes come last. Nodes behind a core site must report a replica.
         """
         rank = self._recent_rank(image_info, manifest)
         ranked = sorted(
-            self._others(),
+            (
+                node
+                for node in self._others()
+                if not node.relay or rank.get(node.name, _UNKNOWN) != _UNKNOWN
+            ),
             key=lambda node: (
                 node.is_suspect,
                 not node.is_same_site,
@@ -272,11 +292,12 @@ class SourceFinder:
         self, image_info: ImageInfo, manifest: bytes, since: float
     ) -> float:
         """See ``ImageSources.outage_start``."""
+        likely = self._likely_sources(image_info, manifest)
+        peers = (self._peers.get(node.peer.site) for node in likely)
+        relays = {peer.last_relay for peer in peers if peer}
+        likely += (node for node in self._others() if node.peer.site in relays)
         return max(
-            (
-                node.peer.outage_start(since)
-                for node in self._likely_sources(image_info, manifest)
-            ),
+            (node.peer.outage_start(since) for node in likely),
             default=-math.inf,
         )
 
@@ -313,24 +334,22 @@ class SourceFinder:
     def reachable_sites(
         self, image_info: ImageInfo, manifest: bytes
     ) -> list[str]:
-        """Return the reachable sites that are known to have an image's data.
+        """Return the reachable sites that are known to have an image's data,
+        or the core sites that relay it.
 
         Makes no network calls, so that many pulls do not queue up behind
         timeouts.
 
         :returns: an empty list if no reachable site is known to have the data
-        :raises ImageDataUnavailable: all such sites are down, and no other
-            site reports that it reaches one of them
+        :raises ImageDataUnavailable: all such sites are down, and no core site
+            reaches one of them
         """
         likely = self._likely_sources(image_info, manifest)
         # A node that responds with an error may still have the data.
         if likely and all(
             node.is_down
             and node.peer.last_error is not None
-            and not (
-                (peer := self._peers.get(node.peer.site))
-                and peer.indirect_liveness().reached_by
-            )
+            and not node.relay
             for node in likely
         ):
             down_sites = sorted({node.peer.site for node in likely})
@@ -341,7 +360,10 @@ class SourceFinder:
                     f'site {site} is unreachable' for site in down_sites
                 ),
             )
-        return sorted({node.peer.site for node in likely if not node.is_down})
+        return sorted(
+            {node.peer.site for node in likely if not node.is_down}
+            or {node.relay for node in likely if node.relay}
+        )
 
     # -- other nodes of this site -----------------------------------------
     def is_filled_by_other_node(

@@ -161,6 +161,10 @@ class Dispatcher:
             pass
         except sources.FAILURES as error:
             failure = error
+            if isinstance(error, errors.Unreachable):
+                # A core site may now be asked to relay.
+                with contextlib.suppress(errors.GeoError):
+                    self.refresh(download, force=True)
         except Exception as error:
             if not isinstance(error, errors.GeoError):
                 LOG.exception('Unexpected error in a request for a block')

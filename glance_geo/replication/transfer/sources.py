@@ -91,7 +91,7 @@ def unavailable_error(
         the source did not have the chunks
     """
     brief: list[str] = []
-    causes, failures = [], []
+    causes, failures, forbidden = [], [], []
     for candidate in candidates:
         label, cause = candidate.peer.label, attempts.get(candidate.node)
         if candidate.relay is Relay.FORBIDDEN:
@@ -100,7 +100,7 @@ def unavailable_error(
                 'relay the data'
             )
             causes.append(text)
-            brief.insert(0, text)
+            forbidden.append(text)
         elif cause is None and candidate.node in attempts:
             causes.append(f'{label} does not have the chunks')
             brief.append(f'{label} does not have the image data')
@@ -108,7 +108,7 @@ def unavailable_error(
             continue
         # A source without a rank is not known to have the image, or is down,
         # which raises an alert of its own.
-        if candidate.rank is not None:
+        if candidate.rank or candidate.relay is Relay.ALLOWED:
             failures.append(cause)
         detail = str(cause)
         causes.append(detail if label in detail else f'{label}: {detail}')
@@ -120,6 +120,11 @@ def unavailable_error(
             ),
             'failed',
         )
+        if (
+            candidate.relay is Relay.ALLOWED
+            and type(cause) is errors.PeerRefused
+        ):
+            summary = 'cannot relay the data'
         brief.append(f'{label} {summary}')
     if len(brief) > _MAX_NAMED_SOURCES:
         brief[_MAX_NAMED_SOURCES:] = [
@@ -129,7 +134,7 @@ def unavailable_error(
     return errors.ImageDataUnavailable(
         f'image {image}: {count} chunks are not at this site and could not be '
         f'fetched: {"; ".join(causes) or no_sources}',
-        '; '.join(brief) or no_sources,
+        '; '.join(brief + forbidden) or no_sources,
         # One site's pause must not hide the failure of another replica.
         is_paused=bool(failures)
         and all(
