@@ -133,6 +133,8 @@ class Download:
     :ivar scope: downloads with the same scope can use each other's chunks
     :ivar sources: by node name, nearest first
     :ivar received: the blocks that this node announces to the swarm
+    :ivar served_at: when its latest request started
+    :ivar swarm_delivered_at: when a member of the swarm last sent it data
     """
 
     key: Hashable
@@ -140,6 +142,7 @@ class Download:
     sources: dict[str, Source] = dataclasses.field(default_factory=dict)
     received: set[int] = dataclasses.field(default_factory=set)
     served_at: float = -math.inf
+    swarm_delivered_at: float = -math.inf
 
     def set_sources(
         self, sources: Iterable[tuple[str, SourceRank | None, bool]]
@@ -335,6 +338,8 @@ class Schedule:
             source.failures, source.retry_at = 0, -math.inf
         if delivered:
             source.is_proven = True
+            if source.is_member:
+                request.download.swarm_delivered_at = now
             for demand in demands:
                 demand.causes = dict.fromkeys(demand.causes)
             if delivered >= request.names and not request.is_urgent:
@@ -440,8 +445,13 @@ class Schedule:
                 late_at = (
                     now - self._late_after(source) if may_repeat else None
                 )
+                # A swarm that delivers faster than this source is not late.
+                is_swarm_fast = (
+                    now - demand.download.swarm_delivered_at
+                    < self.links[source.node].seconds
+                )
                 if not is_free[source.node] or choice.defers_to_swarm(
-                    source, number, late_at
+                    source, number, None if is_swarm_fast else late_at
                 ):
                     continue
                 names = demand.obtainable(number, source).difference(
