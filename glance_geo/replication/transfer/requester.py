@@ -246,6 +246,11 @@ class BlockRequester:
             response.encoded_size,
             response.base,
         )
+        if encoded and message.encoding is EncodingMode.STORED:
+            raise errors.PeerMisbehaved(
+                f'{exchange.source.peer.label} sent an encoded block that was '
+                'not requested'
+            )
         if size > exchange.block.size_of(
             messages.unpack_mask(message.mask)
         ) or (base is not None and base >= len(message.bases)):
