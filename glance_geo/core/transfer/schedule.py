@@ -207,6 +207,7 @@ class Request:
 
     :ivar is_direct: the source must not refer this node to the swarm
     :ivar active_at: when the source last showed progress
+    :ivar max_bytes: the smallest response size that was asked for
     :ivar is_sent: False while the request waits for the bandwidth limit
     :ivar is_open: False once the response has arrived, and is being stored
     :ivar is_cancelled: the chunks are no longer needed from this request
@@ -223,6 +224,7 @@ class Request:
     is_direct: bool = True
     relays: int = 0
     filled_window: bool = False
+    max_bytes: int = blocks.MAX_RESPONSE_BYTES
     is_sent: bool = False
     is_open: bool = True
     is_cancelled: bool = False

@@ -73,6 +73,24 @@ class Exchange(NamedTuple):
     stored_only: set[str]
 
 
+def _check_complete(
+    exchange: Exchange, chunks: Chunks, lacking: set[bytes], size: int
+) -> None:
+    """Reject a response of ``size`` bytes that omits chunks although it is
+    not full. A source could otherwise delay a reader by sending one chunk at a
+    time, and no request would ever be late.
+    """
+    request, block = exchange.request, exchange.block
+    if request.names <= chunks.keys() | lacking:
+        return
+    size += block.size_of(block.mask_of(lacking)) + max(block.lengths)
+    if size <= request.max_bytes or not (chunks or lacking):
+        raise errors.PeerMisbehaved(
+            f'{exchange.source.peer.label} omitted some of the requested '
+            'chunks, and gave no reason'
+        )
+
+
 class BlockRequester:
     """Sends block requests within the bandwidth limits. Thread-safe.
 
@@ -129,11 +147,8 @@ class BlockRequester:
             is_referred = (
                 not message.is_direct and block.number in response.referred
             )
-            if request.names and not (chunks or lacking or is_referred):
-                raise errors.PeerMisbehaved(
-                    f'{exchange.source.peer.label} sent none of the requested '
-                    'chunks, and gave no reason'
-                )
+            if not is_referred:
+                _check_complete(exchange, chunks, lacking, size)
             # The bytes on the link have already been counted as progress.
             data_bytes = sum(chunk.raw for chunk in chunks.values())
             on_received(0, max(data_bytes - size, len(chunks)), encoding)
@@ -311,6 +326,7 @@ class BlockRequester:
                 granted = self._limiter.acquire(ticket, wanted, check)
                 if granted < wanted:
                     message = replace(message, max_bytes=granted)
+            request.max_bytes = min(request.max_bytes, message.max_bytes)
             request.is_sent, request.active_at = True, self._clock.monotonic()
             return peer.block(message, size, on_piece)
         finally:
