@@ -151,6 +151,8 @@ class Download:
         known, self.sources = self.sources, {}
         for node, rank, may_relay in sources:
             source = self.sources[node] = known.get(node) or Source(node)
+            if rank is SourceRank.COMPLETE and source.rank is not rank:
+                source.blocks = None
             source.rank, source.may_relay = rank, may_relay
 
 
@@ -304,9 +306,11 @@ class Schedule:
             number: source.referred.get(number, now)
             for number in wanted & {*referred, *source.referred}
         }
-        for node in sources.keys() & members:
-            if not sources[node].is_member:
-                sources[node].is_member, sources[node].blocks = True, set()
+        for member in (sources[node] for node in sources.keys() & members):
+            # One source's word must not rule out a complete replica.
+            if not member.is_member and member.rank is not SourceRank.COMPLETE:
+                member.blocks = set()
+            member.is_member = True
 
     def record_chunks(
         self, download: Download, names: Names, is_stored: bool
