@@ -229,6 +229,8 @@ class BlockServer:
         response, is_assigned = BlockResponse(announced=announced), True
         if not unpack_mask(request.mask):
             return response
+        # First, so that the swarm remembers only blocks that exist.
+        block = self._index(data).block(number)
         if announced is None and request.priority is not Priority.BOOT:
             with self._swarms.locked(data, Swarm) as swarm:
                 members = swarm.join(node, self._clock.monotonic())
@@ -237,7 +239,6 @@ class BlockServer:
             response = BlockResponse(members=members, referred=referred)
         if not is_assigned:
             return response
-        block = self._index(data).block(number)
         return self._add_chunks(
             response, site, data, block, request, is_complete
         )
