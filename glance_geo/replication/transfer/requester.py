@@ -361,9 +361,8 @@ class BlockRequester:
                 chunk.unpack(name := block.names[position])
             except errors.ChunkCorrupt as error:
                 # The sender does not verify what it sends, so tell it.
-                corrupt = messages.pack_mask(1 << position)
                 with contextlib.suppress(errors.GeoError):
-                    peer.block(replace(message, mask=corrupt, verify=True), 0)
+                    peer.block(replace(message, verify=True), 0)
                 raise errors.ChunkCorrupt(
                     f'{peer.label} sent data that does not match the hash of '
                     f'chunk {name.hex()}'
