@@ -410,6 +410,8 @@ class PeerClient:
         :param on_received: called with the length of each piece of the
             response as it arrives; may raise an exception to abort it
         """
+        # A hostile manifest can make a block of segments much larger.
+        size = min(size, blocks.MAX_ROOT_BYTES)
         started_at, before = self._clock.monotonic(), self.bytes_received
         with self._request(messages.BLOCK, request) as response:
             body = self._body(response, size + _TEXT_MAXIMUM, on_received)
