@@ -192,6 +192,16 @@ class Demand:
         default_factory=dict
     )
 
+    def can_use(self, download: Download) -> bool:
+        """Return True if the chunks of a download can satisfy this demand.
+
+        Each download needs its own copy of its manifest's root, in block 0,
+        because knowing the root's hash must grant nothing (P10).
+        """
+        return download is self.download or (
+            download.scope == self.download.scope and 0 not in self.wanted
+        )
+
     def obtainable(self, number: int, source: Source) -> Names:
         """Return the wanted chunks of a block that a source may deliver."""
         if self.causes.get(source.node):
@@ -321,7 +331,7 @@ class Schedule:
         """
         for demand in list(self.demands):
             if demand.download is download or (
-                is_stored and demand.download.scope == download.scope
+                is_stored and demand.can_use(download)
             ):
                 self._remove_wanted(demand, names)
                 if demand.awaited and demand.awaited <= names:
@@ -436,7 +446,7 @@ class Schedule:
         running = [
             request
             for request in self.requests
-            if request.download.scope == demand.download.scope
+            if demand.can_use(request.download)
             and not request.is_cancelled
             and request.relays <= demand.relays
         ]
