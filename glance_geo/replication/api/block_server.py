@@ -47,7 +47,7 @@ from glance_geo.replication.transfer.throttle import RateLimiter
 _CACHED_IMAGES, _IDLE_SECONDS = 32, 60.0
 # The blocks that this node fetches for others at a time, in all and per node.
 _RELAYS, _RELAYS_PER_NODE = 16, 8
-_QUEUED_RELAYS, _RELAY_IDLE_SECONDS = 64, 10.0
+_REMEMBERED_RELAYS, _RELAY_IDLE_SECONDS = 64, 10.0
 
 _Relay = Future[dict[int, StoredChunk]]
 
@@ -129,7 +129,7 @@ class BlockServer:
             runtime, _CACHED_IMAGES, _IDLE_SECONDS
         )
         self._relays = ExpiringCache[tuple[object, ...], _Relay](
-            runtime, _QUEUED_RELAYS, _RELAY_IDLE_SECONDS
+            runtime, _REMEMBERED_RELAYS, _RELAY_IDLE_SECONDS
         )
         self._relaying = runtime.limit(_RELAYS, _RELAYS_PER_NODE)
         self.sent = 0
@@ -316,10 +316,11 @@ class BlockServer:
     def _relay(self, node: str, request: BlockRequest) -> BlockResponse:
         """Fetch a block for a node that cannot reach a replica."""
         key = node, request.image, request.number, request.mask, request.relays
-        new_relay = _Relay()
-        relay = self._relays.get_or_add(key, new_relay)
-        if relay is new_relay:
-            job = functools.partial(self._run_relay, new_relay, node, request)
+        relay = self._relays.get(key)
+        # A node queues one relay at a time, and so cannot crowd out others.
+        if relay is None and not self._relaying.is_waiting(node):
+            self._relays.put(key, relay := _Relay())
+            job = functools.partial(self._run_relay, relay, node, request)
             self._relaying.spawn('relay', job, node)
         if relay is None or not relay.done():
             return BlockResponse(is_pending=True)

@@ -304,6 +304,11 @@ class ConcurrencyLimit:
         with self._lock:
             return self._running.total(), sum(map(len, self._waiting.values()))
 
+    def is_waiting(self, owner: Hashable) -> bool:
+        """Return True if a job of an owner has not been started yet."""
+        with self._lock:
+            return owner in self._waiting
+
     def remove_waiting(self) -> list[Job]:
         """Remove and return the jobs that have not started."""
         with self._lock:
