@@ -7,6 +7,7 @@ memory instead, so that a read still succeeds (a pass-through read).
 """
 
 import collections
+import contextlib
 import dataclasses
 import threading
 from collections.abc import Collection, Mapping
@@ -136,7 +137,9 @@ class GroupWriter:
                 write.error = error
             # Earlier groups are durable, and their references keep them.
             if entry := self._sessions.pop(project, None):
-                entry.session.abort()
+                # The groups of other projects must still get their outcome.
+                with contextlib.suppress(*STORE_ERRORS):
+                    entry.session.abort()
 
     def unknown(self, project: str, names: Collection[bytes]) -> list[bytes]:
         """Return the named chunks that a project cannot reuse, and protect the
