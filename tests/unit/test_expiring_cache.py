@@ -33,17 +33,6 @@ def test_the_least_recently_used_entries_are_evicted(runtime):
     assert 'first' in cache and 'third' in cache and 'second' not in cache
 
 
-def test_get_or_add_evicts_no_entry_that_is_in_use(runtime, simulation):
-    cache = ExpiringCache(runtime, 1, 60.0)
-    assert cache.get_or_add('first', 1) == 1
-    simulation.run(50)
-    assert cache.get_or_add('first', 2) == 1
-    simulation.run(50)
-    assert cache.get_or_add('second', 3) is None
-    simulation.run(11)
-    assert cache.get_or_add('second', 3) == 3
-
-
 def test_update_receives_the_cached_value(runtime):
     cache = ExpiringCache(runtime, 1, 60.0)
     assert cache.update('key', lambda value: [value]) == [None]

@@ -85,19 +85,6 @@ class ExpiringCache(Generic[Key, Value]):
             self._store(key, value)
             return value
 
-    def get_or_add(self, key: Key, value: Value) -> Value | None:
-        """Return the value of a key, after caching ``value`` if it has none.
-
-        :returns: None if ``value`` does not fit without evicting an entry
-        """
-        with self._lock:
-            entries = self._entries
-            if key not in entries and (
-                entries.currsize + entries.getsizeof(value) <= entries.maxsize
-            ):
-                self._store(key, value)
-            return self._use(key)
-
     def discard(self, key: Key) -> None:
         """Remove the value of a key, if it is cached."""
         with self._lock:
