@@ -537,7 +537,8 @@ class Schedule:
             unfinished >= _MAX_REQUESTS_PER_SOURCE and not demand.is_urgent
         ):
             return False
-        opened = self._open_to(source)
+        # A request that is relayed further may be waiting for this demand.
+        opened = [r for r in self._open_to(source) if r.relays <= demand.relays]
         # In a swarm, the other sources use the link during a round trip.
         if len(opened) < self.links[source.node].window - has_swarm:
             return True
