@@ -265,6 +265,11 @@ class Sink:
                 self._writer.sources.permit(*self._data)
                 self._store.add_replica(*self._data, self._project)
             elif not self._is_registered():
+                # With its root in memory, the replica has never been stored.
+                if not self.in_memory([self._data.manifest]):
+                    self.error = errors.ChunkMissing(
+                        'the replica was removed during the download'
+                    )
                 return False
             added = self._writer.write(self._project, chunks)
         except STORE_ERRORS as error:
