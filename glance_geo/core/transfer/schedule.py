@@ -538,7 +538,9 @@ class Schedule:
         ):
             return False
         # A request that is relayed further may be waiting for this demand.
-        opened = [r for r in self._open_to(source) if r.relays <= demand.relays]
+        opened = [
+            r for r in self._open_to(source) if r.relays <= demand.relays
+        ]
         # In a swarm, the other sources use the link during a round trip.
         if len(opened) < self.links[source.node].window - has_swarm:
             return True
