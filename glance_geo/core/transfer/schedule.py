@@ -100,6 +100,7 @@ class Source:
     :ivar referred: when the node first reported that it had sent a block to
         another member of the swarm, by block
     :ivar is_proven: its latest request delivered data
+    :ivar failed_at: only a request that starts later can end the backoff
     """
 
     node: str
@@ -110,6 +111,7 @@ class Source:
     referred: dict[int, float] = dataclasses.field(default_factory=dict)
     is_proven: bool = False
     failures: int = 0
+    failed_at: float = -math.inf
     retry_at: float = -math.inf
     poll_at: float = -math.inf
 
@@ -122,6 +124,7 @@ class Source:
         """Prefer other sources, for a time that doubles with each failure."""
         delay = _BACKOFF_SECONDS * 2 ** min(self.failures, 16)
         self.retry_at = now + min(delay, _MAX_BACKOFF_SECONDS)
+        self.failed_at = now
         self.failures += 1
         self.is_proven = False
 
@@ -350,7 +353,7 @@ class Schedule:
         source, demands = request.source, self.demands_of(request.download)
         if error is not None:
             self._record_failure(source, demands, error, now)
-        elif not request.is_open:
+        elif not request.is_open and request.started_at >= source.failed_at:
             source.failures, source.retry_at = 0, -math.inf
         if delivered:
             source.is_proven = True
