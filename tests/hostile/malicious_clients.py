@@ -11,11 +11,10 @@ import ssl
 import threading
 
 from glance_geo.core.topology import parse_address
+from glance_geo.core.transfer import blocks
 from glance_geo.replication.pki.tls import create_context
-from glance_geo.replication.rpc import framing
-from tests.cloud.replicas import stored_chunks
+from glance_geo.replication.rpc import framing, messages
 from tests.support.chunks import IMAGE
-from tests.support.packs import names_of
 
 _SMALL_BUFFER = 4096
 
@@ -79,18 +78,22 @@ def body(tls, victim):
     return connected
 
 
-def chunks(tls, victim):
-    """Request the chunks of ``IMAGE`` and never read the response."""
-    view = stored_chunks(victim, IMAGE)
+def block_request(victim):
+    """Return the request for the first block of ``IMAGE``, of about 2 MB."""
     (reference,) = victim.store.refs.all()
-    names = names_of(view) * 4
+    document = {
+        'image': IMAGE,
+        'manifest': reference.manifest,
+        'number': blocks.number_of(blocks.FIRST_CHUNK_LIST, 0),
+        'mask': b'\xff' * 8,
+    }
+    return request(messages.BLOCK.path, document)
+
+
+def block(tls, victim):
+    """Request a block of ``IMAGE`` and never read the response."""
     connected = idle(tls, victim)
-    connected.sendall(
-        request(
-            '/v1/chunks',
-            {'image': IMAGE, 'manifest': reference.manifest, 'names': names},
-        )
-    )
+    connected.sendall(block_request(victim))
     return connected
 
 

@@ -38,11 +38,7 @@ DOCUMENTS = {
     '/v1/home': {'image': IMAGE},
     '/v1/placement': {'image': IMAGE, 'changes': {}},
     '/v1/leases': {'replicas': [[IMAGE, MANIFEST]]},
-    messages.CHUNKS.path: {
-        'image': IMAGE,
-        'manifest': MANIFEST,
-        'names': [MANIFEST],
-    },
+    messages.BLOCK.path: {'image': IMAGE, 'manifest': MANIFEST, 'number': 0},
 }
 
 

@@ -24,6 +24,7 @@ from glance_geo.replication.rpc.limits import (
     Limits,
     MinimumRatePolicy,
 )
+from glance_geo.replication.rpc.messages import BlockRequest
 from tests.hostile import malicious_clients as attacks
 from tests.hostile.malicious_clients import is_connected, tls_context
 from tests.support.chunks import IMAGE
@@ -90,7 +91,7 @@ def test_p6_honest_sites_progress_during_attacks(start, rng):
             (attacks.idle, 40),
             (attacks.header, 40),
             (attacks.body, 40),
-            (attacks.chunks, 16),
+            (attacks.block, 16),
             (attacks.records, 16),
         ]
     ):
@@ -117,7 +118,7 @@ def test_p6_honest_sites_progress_during_attacks(start, rng):
         (attacks.half_handshake, '127.0.0.1', HANDSHAKE),
         (attacks.plain, '127.0.0.1', 'TLS: HTTP_REQUEST'),
         (attacks.body, 'nantes', SLOW_REQUEST),
-        (attacks.chunks, 'nantes', SLOW_READER),
+        (attacks.block, 'nantes', SLOW_READER),
     ],
 )
 def test_stalled_and_trickling_connections_are_closed(
@@ -125,7 +126,7 @@ def test_stalled_and_trickling_connections_are_closed(
 ):
     cloud, paris, tls = start(SHORT)
     stalled, trickling = (opened(attack(tls, paris)) for _ in range(2))
-    opened(attacks.Dripper(trickling, takes=attack is attacks.chunks))
+    opened(attacks.Dripper(trickling, takes=attack is attacks.block))
     cloud.wait_for(
         lambda: not (is_connected(stalled) or is_connected(trickling))
     )
@@ -148,7 +149,8 @@ def test_p6_a_link_that_becomes_slow_is_no_slow_reader(start, opened):
     """Data that the kernel buffered while the link was fast drains slowly."""
     pace = MinimumRatePolicy(grace=0.5, min_rate=100_000)
     _, paris, tls = start(Limits(pace=pace))
-    connected = opened(attacks.chunks(tls, paris))
+    connected = opened(attacks.idle(tls, paris))
+    connected.sendall(attacks.block_request(paris) * 12)
     for size, seconds, count in ((100_000, 0.01, 50), (8_000, 0.02, 120)):
         for _ in range(count):
             left = size
@@ -178,13 +180,13 @@ def test_p9_a_client_that_disconnects_is_not_reported(
 ):
     cloud, paris, tls = start(SHORT)
     gate, _ = hold_calls(monkeypatch, paris.agent._store, 'view')
-    with attacks.chunks(tls, paris):
+    with attacks.block(tls, paris):
         cloud.wait_for(lambda: server(paris).thread_pools['data'].running)
     cloud.wait_for(lambda: not server(paris).connections)
     gate.set()
     cloud.wait_for(lambda: is_idle(paris))
     # A slow reader that follows is the first recorded rejection.
-    slow = opened(attacks.chunks(tls, paris))
+    slow = opened(attacks.block(tls, paris))
     cloud.wait_for(lambda: not is_connected(slow))
     assert [
         r.count for r in server(paris).rejected if r.client == 'nantes'
@@ -226,14 +228,11 @@ def test_requests_per_site_are_limited(start, opened):
     cloud, paris, tls = start(Limits(rpc_requests_per_site=3))
     _, nantes = cloud
     for _ in range(4):
-        opened(attacks.chunks(tls, paris))
+        opened(attacks.block(tls, paris))
     cloud.wait_for(lambda: TOO_MANY_REQUESTS in reasons(paris, 'nantes'))
     peer = nantes.client(paris)
-    with (
-        pytest.raises(errors.Unreachable, match='503'),
-        peer.chunks(IMAGE, bytes(32), [bytes(32)]) as frames,
-    ):
-        list(frames)
+    with pytest.raises(errors.Unreachable, match='503'):
+        peer.block(BlockRequest(IMAGE, bytes(32), 0))
     peer.notify()
 
 

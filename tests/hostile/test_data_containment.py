@@ -6,16 +6,21 @@ The thief knows all metadata, has the location key, and signs any record.
 
 import contextlib
 import random
+import struct
+import time
 
 import pytest
 from geolab import uploads
+from msgspec.structs import replace
 
 from glance_geo.core import errors
-from glance_geo.core.images import manifest
+from glance_geo.core.images import chunker, manifest
 from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.transfer import blocks
 from glance_geo.operations.referenced_data import list_locations
-from glance_geo.replication.rpc import framing
-from tests.cloud.replicas import create_and_read
+from glance_geo.replication.rpc import framing, messages
+from tests.cloud.replicas import create_and_read, states
+from tests.faults import updates
 from tests.support.callers import ADMIN
 from tests.support.chunks import IMAGE
 
@@ -73,15 +78,19 @@ def create_with_manifest(site, root, *blobs):
     return name
 
 
-def can_get(site, source, image, root, chunk=None):
-    """Return True if a source sends a chunk, by default the root itself."""
+def can_get(site, source, image, root, number=0):
+    """Return True if a source sends or relays the first chunk of a block, by
+    default the root itself.
+    """
+    request = messages.BlockRequest(
+        image, root, number, messages.pack_mask(1), relays=messages.MAX_RELAYS
+    )
     try:
-        with site.client(source).chunks(
-            image, root, [chunk or root]
-        ) as frames:
-            return any(list(frames))
+        while (response := site.client(source).block(request)).is_pending:
+            time.sleep(1)
     except errors.PeerRefused:
         return False
+    return bool(response.chunks)
 
 
 def try_fetch(node, image):
@@ -199,7 +208,9 @@ def test_p10_a_root_is_not_sent_as_part_of_another_image(cloud, as_segment):
     send(thief, paris, image=ALIAS)
     try_fetch(paris, ALIAS)
     assert can_get(thief, paris, ALIAS, outer)
-    assert not can_get(thief, paris, ALIAS, outer, root)
+    listed = blocks.SEGMENT_LIST if as_segment else blocks.FIRST_CHUNK_LIST
+    number = blocks.number_of(listed, 0)
+    assert not can_get(thief, paris, ALIAS, outer, number)
     assert not paris.store.view([ALIAS], outer).load_stored([root])
     assert not paris.store.collect().blocked
     assert paris.images.download(IMAGE) == DATA
@@ -214,13 +225,65 @@ def test_an_identical_image_and_one_that_looks_like_a_root_are_readable(cloud):
         assert shop.images.download(image) == data
 
 
+def test_identical_images_are_downloaded_at_the_same_time(cloud):
+    """Each needs its own copy of the root, but the chunks are sent once."""
+    paris, shop, _ = cloud
+    images = [paris.images.create(DATA) for _ in range(8)]
+    cloud.sync()
+    (root,) = read_image_info(paris.records.get('image', images[0])).manifests
+    pull = shop.agent_program.run, shop.agent.transfers.fetcher.pull
+    pulls = [cloud.background(*pull, image, root) for image in images]
+    cloud.wait_for(lambda: all(future.done() for future in pulls))
+    assert not any(future.exception() for future in pulls)
+    assert all(map(shop.has, images))
+    assert shop.status().transfers.received.total_bytes() < 1.2 * len(DATA)
+
+
+def test_p10_a_delta_needs_the_right_to_its_base(cloud, rng):
+    paris, shop, thief = cloud
+    image, _ = updates.create(cloud, paris, rng, 'delta', 1_400_000)
+    (base,) = paris.images.list().keys() - {image}
+    paris.images.update(base, geo_policy='sites', geo_sites='paris,shop')
+    cloud.sleep(5)
+    target, offer = (
+        (id, *read_image_info(paris.records.get('image', id)).manifests)
+        for id in (image, base)
+    )
+    request = messages.BlockRequest(
+        *target,
+        blocks.number_of(blocks.FIRST_CHUNK_LIST, 0),
+        messages.pack_mask((1 << 24) - 1),
+        encoding=blocks.EncodingMode.AUTO,
+        bases=[offer],
+    )
+    for message in (request, replace(request, offset=1)):
+        assert shop.client(paris).block(message).encoded
+        assert not thief.client(paris).block(message).encoded
+
+
+def test_p7_one_site_cannot_take_all_relays(cloud):
+    paris, shop, thief = cloud
+    root, stalled = create(shop), thief.images.create(DATA)
+    cloud.sync()
+    (other,) = read_image_info(paris.records.get('image', stalled)).manifests
+    thief.suspend()
+    for mask in range(1, 100):
+        request = messages.BlockRequest(
+            stalled, other, 0, messages.pack_mask(mask), relays=1
+        )
+        cloud.background(thief.client(paris).block, request)
+    cloud.sleep(1)
+    relayed = cloud.background(can_get, shop, paris, IMAGE, root)
+    cloud.wait_for(relayed.done, 5)
+    assert relayed.result()
+
+
 def test_p10_placement_records_and_deletion_grant_nothing(cloud):
     paris, _, thief = cloud
     root = create(paris, geo_policy='replicas', geo_zones='paris')
     forge_shards(thief, IMAGE, ['thief'], 0)
     send(thief, paris, kind='placement')
     assert not can_get(thief, paris, IMAGE, root)
-    assert not paris.agent.chunk_handlers._bases('thief', [(IMAGE, root)])
     paris.api.db.image_update(
         ADMIN, IMAGE, {'status': 'pending_delete'}, purge_props=True
     )
@@ -298,11 +361,31 @@ def test_p10_narrowing_removes_no_replica(cloud, is_home):
 def test_p10_a_malformed_manifest_does_not_block_garbage_collection(cloud):
     paris, _, thief = cloud
     root = create_with_manifest(thief, b'not a manifest')
-    thief.agent.chunk_handlers._seeder.find_unlisted = lambda *_: []
     send(thief, paris, image=ALIAS)
     try_fetch(paris, ALIAS)
     assert not paris.store.view([ALIAS], root).missing([root])
     assert not paris.store.collect().blocked
+
+
+def test_p7_a_small_manifest_that_lists_a_petabyte_does_no_harm(cloud):
+    """The record claims less than a megabyte."""
+    paris, shop, thief = cloud
+    chunk, count, holes, times = b'chunk', 29_000, 25, 20_000
+    entry = struct.pack('<I', chunker.MAXIMUM) + manifest.name_of(chunk)
+    segment = b'GGS1' + count * entry + holes * b'\xff\xff\xff\xff'
+    length = count * chunker.MAXIMUM + holes * ((1 << 31) - 1)
+    root = struct.pack('<4sQI', b'GGM1', times * length, times)
+    root += times * struct.pack(
+        '<QI32s', length, len(segment), manifest.name_of(segment)
+    )
+    create_with_manifest(thief, root, segment, chunk)
+    send(thief, paris, image=ALIAS)
+    try_fetch(paris, ALIAS)
+    assert states(paris, ALIAS)['paris'] != 'downloading'
+    assert 0 < thief.requests.count(messages.BLOCK.path) < 20
+    assert paris.store.used_bytes() < 3_000_000
+    assert not paris.store.collect().blocked
+    create_and_read(cloud, shop, DATA, paris)
 
 
 def odd_images():

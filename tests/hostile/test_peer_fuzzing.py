@@ -11,13 +11,13 @@ import contextlib
 import msgpack
 import pytest
 import webob
-from glance_geo.core.transfer.requests import ComparisonRequest
+from msgspec.structs import replace
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import codec
-from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer import blocks
 from glance_geo.operations.images import list_replicas
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement import home
@@ -29,7 +29,7 @@ from glance_geo.replication.sync.pull import pull
 from tests.cloud.images import RequestFailed
 from tests.hostile import members, mutations, ordinary
 from tests.hostile.members import PULL_SECONDS, assert_healthy, sync_error
-from tests.support import audits, qcow2_images
+from tests.support import audits
 
 SOME = pytest.param(0.01, id='some')
 ALL = pytest.param(1, id='all', marks=pytest.mark.long)
@@ -80,9 +80,17 @@ def make_all_calls(node, other, image, queued):
     leases = LeaseClient(agent.runtime, node.site)
     shards = ReplicaSet((other.site,), 'a reason', 1, 0, 1)
 
-    def get_chunk():
-        with peer.chunks(image, manifest, [manifest]) as frames:
-            list(frames)
+    block = messages.BlockRequest(
+        image,
+        manifest,
+        blocks.number_of(blocks.FIRST_CHUNK_LIST, 0),
+        messages.pack_mask(1),
+        max_bytes=100_000,
+        encoding=blocks.EncodingMode.AUTO,
+        bases=[(image, manifest)],
+        is_direct=False,
+        relays=1,
+    )
 
     for call in (
         lambda: pull(records, peer),
@@ -92,12 +100,9 @@ def make_all_calls(node, other, image, queued):
         ),
         lambda: agent.claim_home(queued),
         lambda: node.images.download(image),
-        get_chunk,
-        lambda: peer.compare(
-            ComparisonRequest(
-                image, manifest, [(image, manifest)], Priority.READ
-            )
-        ),
+        lambda: peer.block(block),
+        lambda: peer.block(replace(block, offset=1)),
+        lambda: peer.block(replace(block, verify=True)),
         lambda: audits.audit(records, peer),
         lambda: anti_entropy.total(peer, ['kind/image']),
         lambda: peer.digest(messages.DigestRequest()),
@@ -120,8 +125,7 @@ def make_all_calls(node, other, image, queued):
 
 def record_all_calls(cloud, client, server, rng):
     """Return the honest calls between two nodes, and a way to repeat them."""
-    # A compressed image, so that the comparison's response has a layout.
-    data = qcow2_images.compress(qcow2_images.disk(rng, 200_000))
+    data = rng.randbytes(100_000)
     image, queued = server.images.create(data), server.images.create()
     lost = server.images.create()
     ordinary.write_all_kinds(server.api.db, server.site)

@@ -12,7 +12,7 @@ from glance_geo.core import errors
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.replication.pki import ca
 from glance_geo.replication.rpc.limits import MinimumRatePolicy
-from glance_geo.replication.rpc.messages import DigestRequest
+from glance_geo.replication.rpc.messages import BlockRequest, DigestRequest
 from glance_geo.replication.rpc.peer_client import direct_client
 from tests.hostile import malicious_servers
 from tests.hostile.malicious_clients import tls_context
@@ -39,7 +39,7 @@ CALLS = {
     'states': lambda peer: consume(peer.states([f'image/{IMAGE}'])),
     'digest': lambda peer: peer.digest(DigestRequest()),
     'round': lambda peer: peer.round(Round(1, 'rennes')),
-    'chunks': lambda peer: consume(peer.chunks(IMAGE, NAME, [NAME])),
+    'block': lambda peer: peer.block(BlockRequest(IMAGE, NAME, 0)),
     'leases': lambda peer: request_lease(peer, IMAGE, NAME),
     'standing': lambda peer: peer.get_site_status(),
     'claim_home': lambda peer: peer.claim_home(IMAGE),
@@ -92,10 +92,20 @@ def test_p7_unrequested_encoding_is_not_decompressed(ask):
     assert most < _MEMORY
 
 
-@pytest.mark.parametrize('call', ['records', 'states', 'chunks'])
+@pytest.mark.parametrize('call', ['records', 'states'])
 def test_p7_flood_of_empty_frames_is_rejected(ask, call):
     with pytest.raises(errors.PeerMisbehaved):
         CALLS[call](ask(malicious_servers.empty_frames, timeout=30))
+
+
+def test_p7_a_manifest_does_not_raise_the_size_limit_of_a_block(ask):
+    """The 64 segments of one block may claim a megabyte each."""
+    size, received = 64 << 20, []
+    with pytest.raises(errors.PeerMisbehaved, match='too long'):
+        ask(malicious_servers.endless_body, timeout=30).block(
+            BlockRequest(IMAGE, NAME, 0), size, received.append
+        )
+    assert sum(received) < size / 4
 
 
 def test_p7_unread_request_times_out(ask):

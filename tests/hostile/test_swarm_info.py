@@ -1,66 +1,54 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Validation of the swarm information that peers send (P7)."""
+"""What peers say about a swarm is validated and bounded (P7)."""
 
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.images.manifest import Extent, ManifestBuilder, parse_root
-from glance_geo.core.transfer import bitmaps
-from glance_geo.replication.rpc import framing, peer_client
-from glance_geo.replication.transfer.manifest_index import (
-    ManifestIndex,
-    create_table_cache,
-)
+from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.transfer import blocks
+from glance_geo.replication.rpc import framing, messages
+from glance_geo.replication.rpc.messages import BlockRequest, BlockResponse
 
-GIVEN = ['paris/paris', 4096, 1]
+VALID = {'announced': [8192], 'referred': [8193], 'members': ['paris/paris']}
 
 
-def parse_sent(*given):
-    return peer_client.parse_swarm_info(
-        framing.pack({'given': list(given), 'seen': 1})
-    )
-
-
-def test_valid_swarm_info_is_accepted():
-    assert parse_sent(GIVEN).sent == [tuple(GIVEN)]
+def parse(document):
+    return messages.decode(framing.pack(document), BlockResponse, 'a block')
 
 
 @pytest.mark.parametrize(
-    'given',
+    'change',
     [
-        [GIVEN[:2]],
-        [['x' * 300, 4096, 1]],
-        [['paris\n', 4096, 1]],
-        [['paris/paris', [], 1]],
-        [['paris/paris', 4096, {}]],
-        [GIVEN] * 10_000,
+        {'members': ['x' * 300]},
+        {'members': ['paris\n']},
+        {'members': ['paris/paris'] * 1000},
+        {'announced': [-1]},
+        {'announced': list(range(10_000))},
+        {'referred': [[]]},
+        {'referred': list(range(10_000))},
     ],
-    ids=['too few', 'long name', 'two lines', 'no part', 'no mask', 'many'],
+    ids=lambda change: str(change)[:24],
 )
-def test_p7_invalid_swarm_info_is_rejected(given):
+def test_p7_invalid_swarm_info_is_rejected(change):
+    assert parse(VALID).members == VALID['members']
     with pytest.raises(errors.PeerMisbehaved):
-        parse_sent(*given)
+        parse(VALID | change)
 
 
-def test_p7_manifest_root_rules_out_impossible_parts(runtime):
-    builder = ManifestBuilder()
-    for number in range(200):  # a first segment of 64, and another one
-        list(builder.add(Extent(1, number.to_bytes(32))))
-    list(builder.finish())
-    root = parse_root(builder.root())
+def test_p7_a_sender_remembers_only_blocks_that_exist(cloud, rng):
+    paris, rennes, nantes = cloud
+    image = paris.images.create(rng.randbytes(200_000))
+    (root,) = read_image_info(paris.records.get('image', image)).manifests
+    first = blocks.number_of(blocks.FIRST_CHUNK_LIST, 0)
 
-    class View:
-        def manifest(self):
-            return root
+    def request(node, number):
+        mask = messages.pack_mask(1)
+        return node.client(paris).block(
+            BlockRequest(image, root, number, mask, is_direct=False)
+        )
 
-    tables = ManifestIndex(View, create_table_cache(runtime))
-    at = [
-        bitmaps.position_of(*position)[0]
-        for position in ((0, 0), (1, 0), (2, 0), (2, 135))
-    ]
-    assert all(map(tables.may_have, at))
-    beyond = [(0, 64), (1, 128), (2, 256), (3, 0), (1 << 30, 0)]
-    assert not any(
-        tables.may_have(bitmaps.position_of(*position)[0])
-        for position in beyond
-    )
+    for number in (1, first + 1, first + 4096, 1 << 62):
+        with pytest.raises(errors.PeerRefused, match='outside the manifest'):
+            request(nantes, number)
+    assert request(nantes, first).chunks
+    assert request(rennes, 0).referred == [first]

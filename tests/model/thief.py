@@ -18,6 +18,7 @@ from glance_geo.core.images.image_info import report_id
 from glance_geo.core.records import codec, record, versions
 from glance_geo.core.records.record import REMOVED, Creation, Record
 from glance_geo.core.replicas.model import Replica
+from glance_geo.core.transfer import blocks
 from glance_geo.replication.rpc import framing, messages
 from tests.cloud.images import RequestFailed
 from tests.hostile import members
@@ -29,6 +30,7 @@ NAME = 'stolen'
 """The name that the thief gives to images."""
 _MOVES_PER_STEP = 3
 _COMMAND_SECONDS = 10
+_FAVOURITES = '/v1/home', '/v1/block', '/v1/block'
 # A response of this size has image data, which is random and larger.
 _DATA_BYTES = 10_000
 _REFUSALS = (
@@ -99,7 +101,7 @@ class Thief:
         """Send requests of any route to any nodes."""
 
         def send():
-            path = rng.choice([*sorted(messages.PEER_ROUTES), '/v1/home'])
+            path = rng.choice([*sorted(messages.PEER_ROUTES), *_FAVOURITES])
             target = rng.choice(self._ledger.honest)
             body = framing.pack(self._messages(image, rng)[path])
             _, response = self._node.post(target, path, body)
@@ -223,9 +225,15 @@ class Thief:
             '/v1/reach': {'sites': sites},
             '/v1/progress': subject,
             '/v1/leases': {'replicas': [[image.id, manifest]], 'shard': shard},
-            '/v1/chunks': data | {'names': sorted(image.chunks)},
-            '/v1/parts': data | {'start': 0, 'stop': 1, 'most': 1},
-            '/v1/compare': data | {'candidates': [[image.id, manifest]]},
+            '/v1/block': data
+            | {
+                'number': blocks.number_of(blocks.FIRST_CHUNK_LIST, 0),
+                # Every image has a first chunk, and some have no more.
+                'mask': messages.pack_mask(rng.choice((1, 1, 3))),
+                'encoding': rng.choice(('stored', 'auto')),
+                'bases': [[image.id, manifest]],
+                'relays': rng.randint(0, messages.MAX_RELAYS),
+            },
         }
 
     def _write(self, kind, id, changes):
