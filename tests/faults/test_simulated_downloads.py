@@ -1,140 +1,189 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Paused and throttled downloads of complete agents, in simulated time."""
+"""Downloads that are paused, throttled or interrupted, in simulated time."""
 
 import pytest
 
 from glance_geo.core import errors, health
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.replicas import fetch_order
-from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.operations import prefetch
-from glance_geo.replication.rpc.local_messages import (
-    PauseRequest,
-    ResumeRequest,
-)
-from tests.faults import simulated_cloud
+from tests.cloud.images import RequestFailed
+from tests.cloud.replicas import MB, create_and_read, stored_chunks
 
-make_cloud = simulated_cloud.make_cloud  # a fixture
 HOUR_US = 3600 * 1_000_000
 
 
-def create_with_deadline(home, target, hours):
-    image = home.create(600_000)
-    now = home.agent.runtime.clock.time_us()
-    prefetch.request_images(
+def create_with_deadline(home, target, rng, hours):
+    image = home.images.create(rng.randbytes(600_000))
+    now = home.api.program.run(home.records.now_us)
+    home.api.program.run(
+        prefetch.request_images,
         home.records,
-        [home.records.get('image', image.id)],
-        [target.name],
+        [home.records.get('image', image)],
+        [target.site],
         PrefetchRequest(now + 24 * HOUR_US, now + hours * HOUR_US),
     )
-    home.agent.sync_service.written()
     return image
 
 
-@pytest.mark.parametrize('stalled_deadline', [5, 7])
-@pytest.mark.parametrize('paused_seconds', [1, 4.2, 60.5])
+@pytest.mark.parametrize(
+    'paused_seconds, stalled_deadline', [(1, 5), (4.2, 7), (60.5, 5)]
+)
 def test_a_slow_link_serves_the_earliest_deadline_first(
-    make_cloud, monkeypatch, paused_seconds, stalled_deadline
+    make_cloud, monkeypatch, rng, paused_seconds, stalled_deadline
 ):
     """The order holds after a pause, and even if the first image completes
     while the thread of another stalls.
     """
     monkeypatch.setattr(fetch_order, 'LARGE_BYTES', 1000)
-    with make_cloud(1) as cloud:
-        paris, rennes = cloud['paris'], cloud['rennes']
-        traffic = rennes.agent.transfers.traffic
-        traffic.incoming.set_limits({'paris': RateSchedule(100_000)})
-        traffic.pause(PauseRequest(kind='site', name='', names=[]))
-        images = {
-            hours: create_with_deadline(paris, rennes, hours)
-            for hours in (9, 5, 1, 7)
-        }
-        cloud.clock.run(paused_seconds)
-        assert rennes.agent.status().pulls['paused'] == len(images)
-        capacity = rennes.agent.chunks.capacity
-        check = capacity.check
+    paris, rennes = cloud = make_cloud('paris', 'rennes')
+    rennes.reload(site_transfer_rate='paris 100000')
+    rennes.run('transfer', 'pause')
+    images = {
+        hours: create_with_deadline(paris, rennes, rng, hours)
+        for hours in (9, 5, 1, 7)
+    }
+    cloud.sleep(paused_seconds)
+    assert rennes.status().pulls['paused'] == len(images)
+    capacity, completed = rennes.agent.chunks.capacity, []
+    check = capacity.check
 
-        def check_late(image_info, *others):
-            if image_info.image == images[stalled_deadline].id:
-                cloud.clock.wait_for(lambda: rennes.has(images[1]), 60)
-            check(image_info, *others)
+    def check_late(image_info, *others):
+        if image_info.image == images[stalled_deadline]:
+            cloud.wait_for(lambda: completed)
+        check(image_info, *others)
 
-        monkeypatch.setattr(capacity, 'check', check_late)
-        traffic.resume(ResumeRequest())
-        # An update does not move the last image ahead of the paused ones.
-        paris.rename(images[9], 'renamed')
-        completed = []
-        for _ in range(40):
-            cloud.clock.run(1)
-            for hours, image in images.items():
-                if hours not in completed and rennes.has(image):
-                    completed.append(hours)
-        assert completed == [1, 5, 7, 9]
+    monkeypatch.setattr(capacity, 'check', check_late)
+    rennes.run('transfer', 'resume')
+    # An update does not move the last image ahead of the paused ones.
+    paris.images.update(images[9], name='renamed')
+    for _ in range(40):
+        cloud.sleep(1)
+        for hours, image in images.items():
+            if hours not in completed and rennes.has(image):
+                completed.append(hours)
+    assert completed == [1, 5, 7, 9]
 
 
 @pytest.mark.parametrize('downloaded_seconds', [0, 3])
 @pytest.mark.parametrize('has_replica', [False, True])
 def test_p9_a_pause_and_an_outage_are_reported_separately(
-    make_cloud, downloaded_seconds, has_replica
+    cloud, rng, downloaded_seconds, has_replica
 ):
-    with make_cloud(1) as cloud:
-        paris, rennes, nantes, _ = cloud.sites
-        rennes.agent.transfers.traffic.set_limits(RateSchedule(50_000), {})
-        image = paris.create(2_000_000)
-        cloud.clock.run(5)
-        if has_replica:
-            nantes.read(image)
-        cloud.clock.run(30)
-        nantes.kill()
-        paris.place(image, geo_policy='sites', geo_sites='paris,rennes,nantes')
-        cloud.clock.run(downloaded_seconds)
-        paris.agent.transfers.traffic.pause(
-            PauseRequest(kind='site', name='', names=[])
+    paris, rennes, nantes = cloud
+    rennes.reload(transfer_rate=50_000)
+    readers = [nantes] if has_replica else []
+    image = create_and_read(cloud, paris, rng.randbytes(MB), *readers)
+    nantes.kill()
+    paris.images.update(
+        image, geo_policy='sites', geo_sites='paris,rennes,nantes'
+    )
+    cloud.sleep(downloaded_seconds)
+    paris.run('transfer', 'pause')
+    cloud.sleep(120)
+    status = rennes.status()
+    assert (status.pulls['paused'], status.pulls['failed']) == (1, 0)
+    assert 'nantes' in str(health.find_problems(status))
+
+
+def test_p9_a_pause_applies_to_a_download_that_has_failed(make_cloud, rng):
+    paris, rennes = cloud = make_cloud('paris', 'rennes')
+    rennes.reload(transfer_rate=50_000)
+    create_with_deadline(paris, rennes, rng, 1)
+    cloud.sleep(3)
+    paris.kill()
+    cloud.sleep(600)
+    assert rennes.status().pulls['failed'] == 1
+    rennes.run('transfer', 'pause')
+    cloud.sleep(5)
+    pulls = rennes.status().pulls
+    assert (pulls['paused'], pulls['failed']) == (1, 0)
+
+
+def seconds_to_fail(cloud, node, image):
+    started = cloud.environment.monotonic()
+    with pytest.raises(RequestFailed, match='paris'):
+        node.images.download(image)
+    return cloud.environment.monotonic() - started
+
+
+def test_p5_a_new_read_waits_only_early_in_an_outage(cloud, rng):
+    paris, rennes, nantes = cloud
+    for _ in range(2):  # Each outage has its own timeout.
+        first, second = (
+            paris.images.create(rng.randbytes(100_000)) for _ in range(2)
         )
-        cloud.clock.run(120)
-        status = rennes.agent.status()
-        assert (status.pulls['paused'], status.pulls['failed']) == (1, 0)
-        assert 'nantes' in str(health.find_problems(status))
-
-
-def test_p9_a_pause_applies_to_a_download_that_has_failed(make_cloud):
-    with make_cloud(1) as cloud:
-        paris, rennes = cloud['paris'], cloud['rennes']
-        traffic = rennes.agent.transfers.traffic
-        traffic.set_limits(RateSchedule(50_000), {})
-        create_with_deadline(paris, rennes, 1)
-        cloud.clock.run(3)
+        cloud.sleep(15)
         paris.kill()
-        cloud.clock.run(600)
-        assert rennes.agent.status().pulls['failed'] == 1
-        traffic.pause(PauseRequest(kind='site', name='', names=[]))
-        cloud.clock.run(5)
-        pulls = rennes.agent.status().pulls
-        assert (pulls['paused'], pulls['failed']) == (1, 0)
+        read = cloud.background(rennes.images.download, first)
+        cloud.sleep(8)
+        paris.start()
+        cloud.wait_for(read.done)
+        assert read.result()
+        paris.kill()
+        assert 30 <= seconds_to_fail(cloud, rennes, second) < 32
+        assert seconds_to_fail(cloud, rennes, second) < 1
+        # The new outage of a site without a replica is no reason to wait.
+        nantes.kill()
+        assert seconds_to_fail(cloud, rennes, second) < 1
+        cloud.start()
 
 
-def seconds_to_fail(cloud, site, image):
-    started = cloud.clock.now
-    with pytest.raises(errors.ImageDataUnavailable, match='paris'):
-        site.read(image)
-    return cloud.clock.now - started
+@pytest.fixture
+def begun(make_cloud, rng):
+    """Return a cloud, an image and its data, and rennes' unfinished read."""
+    paris, rennes = cloud = make_cloud('paris', 'rennes')
+    rennes.reload(transfer_rate=MB // 2)
+    data = rng.randbytes(5 * MB)
+    image = create_and_read(cloud, paris, data)
+    read = cloud.background(rennes.images.download, image)
+    cloud.wait_for(lambda: stored_chunks(rennes, image).chunk_counts()[2] > MB)
+    assert not read.done()
+    return cloud, image, data, read
 
 
-def test_p5_a_new_read_waits_only_early_in_an_outage(make_cloud, monkeypatch):
-    # Connections fail almost at once, as they do when an agent restarts.
-    monkeypatch.setattr('studylib.network.TIMEOUT_SECONDS', 0.01)
-    with make_cloud(1) as cloud:
-        paris, rennes = cloud['paris'], cloud['rennes']
-        for _ in range(2):  # Each outage has its own timeout.
-            first, second = paris.create(100_000), paris.create(100_000)
-            cloud.clock.run(15)
-            cloud.cut(paris)
-            cloud.clock.after(8, cloud.heal)
-            rennes.read(first)
-            cloud.cut(paris)
-            assert 30 <= seconds_to_fail(cloud, rennes, second) < 32
-            assert seconds_to_fail(cloud, rennes, second) < 1
-            # The new outage of a site without a replica is no reason to wait.
-            cloud.cut(cloud['brest'])
-            assert seconds_to_fail(cloud, rennes, second) < 1
-            cloud.heal()
+def test_p8_a_read_survives_the_eviction_of_its_replica(begun):
+    cloud, image, data, read = begun
+    _, rennes = cloud
+    rennes.run('image', 'evict', image)
+    rennes.run('store', 'gc')
+    cloud.wait_for(read.done)
+    is_correct = read.result() == data
+    assert is_correct
+    assert rennes.run('store', 'check', '--read-data') == []
+
+
+def test_p9_a_pull_does_not_blame_the_store_for_a_removed_replica(
+    make_cloud, rng
+):
+    paris, rennes = cloud = make_cloud('paris', 'rennes')
+    image = create_and_read(cloud, paris, rng.randbytes(MB))
+    (root,) = read_image_info(paris.records.get('image', image)).manifests
+    rennes.reload(transfer_rate=100_000)
+    pull = cloud.background(
+        rennes.agent_program.run,
+        rennes.agent.transfers.fetcher.pull,
+        image,
+        root,
+    )
+    cloud.sleep(3)
+    rennes.store.drop_replica(image, root)
+    cloud.wait_for(pull.done)
+    with pytest.raises(errors.ImageDataUnavailable, match='evicted during'):
+        pull.result()
+
+
+def test_p8_an_image_that_is_purged_during_a_read_leaves_nothing(begun):
+    cloud, image, _, read = begun
+    paris, rennes = cloud
+    paris.images.delete(image)
+    paris.run('trash', 'purge', image)
+    cloud.wait_for(read.done)
+    assert isinstance(read.exception().__cause__, errors.GeoError)
+
+    def is_empty():
+        rennes.run('store', 'gc')
+        return not (rennes.store.refs.all() or rennes.store.index.totals()[0])
+
+    cloud.wait_for(is_empty)

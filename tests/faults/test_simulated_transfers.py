@@ -1,87 +1,59 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads of a remote image under seeded faults, in simulated time (P2, P5, P6).
+"""Reads of a remote image under seeded faults, in simulated time (P2, P5-P8).
 
-``paris`` has the image, ``brest`` has a third of it, and ``rennes`` and
-``nantes`` read it with different encodings. ``test_transfers`` runs each fault
-once with real processes. As there, a fault is a generator that yields the
-seconds until its next step.
-
-The image is unrelated to any other, or it is a raw or compressed update of an
-image that all sites have, so that every fault also meets deltas.
+paris has the image, and brest has all or a third of it. rennes reads it in the
+stored form and nantes in the encoded form, so every fault meets both. A fault
+is a generator that yields the seconds until its next step.
 """
 
+import contextlib
 import dataclasses
-from types import SimpleNamespace
+import itertools
+import random
+import shutil
+from concurrent.futures import Future
 from unittest import mock
 
 import pytest
-from glance_geo.core.transfer.encoding import EncodingMode
 
 from glance_geo.core import errors
-from glance_geo.core.transfer.rates import RateSchedule
+from glance_geo.core.images import compression
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.transfer.token_bucket import BURST_SECONDS
-from glance_geo.replication.transfer import sources
-from glance_geo.store.chunks import check
-from glance_geo.store.download import ImageReader, NoSource
-from tests.faults import simulated_cloud, transfer_faults
-from tests.faults.transfer_sites import HELPER, ORIGIN, READERS
-from tests.support import qcow2_images
+from tests.cloud.fixtures import open_cloud
+from tests.cloud.images import RequestFailed
+from tests.cloud.node import Node
+from tests.cloud.replicas import MB
+from tests.faults import updates
+from tests.hostile import malicious_senders as attacks
+from tests.support.packs import problems
 
-make_cloud = simulated_cloud.make_cloud  # a fixture
-
-_RATE = 1_000_000
+_RATE = 500_000
 _DEADLINE_SECONDS = 300
-# Each fault may repeat the requests that were in flight when it began.
-_RETRANSMIT_FRACTION = 0.3
-_ENCODINGS = dict(
-    zip(READERS, (EncodingMode.STORED, EncodingMode.AUTO), strict=True)
-)
-_UPDATES = {
-    'no update': None,
-    'raw update': lambda data: bytes.fromhex(data.decode()),
-    'qcow2 update': qcow2_images.compress,
-}
-"""Functions that convert a disk to an incompressible image."""
+# The bytes that may be sent twice without a fault, and for each fault, as a
+# fraction of the image. A fault may repeat the requests that were in flight.
+_OVERHEAD, _RETRANSMIT_FRACTION = 0.15, 0.5
 
 
 @dataclasses.dataclass
 class Read:
     """A client that reads an image or a range of it."""
 
-    site: simulated_cloud.Site
-    image: simulated_cloud.Image
+    node: Node
     start: int = 0
     length: int | None = None
-    received: bytearray = dataclasses.field(
-        default_factory=bytearray, repr=False
-    )
-    error: errors.GeoError | None = None
-    has_ended: bool = False
+    future: Future = dataclasses.field(default_factory=Future)
 
-    def run(self, source=None):
-        site, image = self.site, self.image
-        try:
-            pieces, _ = ImageReader(
-                site.store,
-                image.id,
-                image.manifest,
-                source or site.agent.storage,
-            ).read(self.start, self.length)
-            for piece in pieces:
-                self.received += piece
-        except errors.GeoError as error:
-            self.error = error
-        self.has_ended = True
-
-    def check(self, may_fail=False):
+    def check(self, data, may_fail):
         """Check the data (P2). Only a read that has not begun may fail."""
-        if self.error:
-            assert may_fail and not self.received, f'P2: {self}'
+        if error := self.future.exception():
+            assert isinstance(error, RequestFailed), repr(error)
+            has_begun = isinstance(error.__cause__, errors.GeoError)
+            assert may_fail and not has_begun, f'P2: {self.node}: {error}'
         else:
-            is_correct = (
-                self.received == self.image.data[self.start :][: self.length]
-            )
-            assert is_correct, f'P2: {self}'
+            expected = data[self.start :][: self.length]
+            is_correct = self.future.result() == expected
+            assert is_correct, f'P2: wrong data at {self.node}'
 
 
 class Round:
@@ -91,13 +63,23 @@ class Round:
     :ivar repeatable: fraction of the image that a reader may receive twice
     """
 
-    def __init__(self, cloud):
-        self.cloud, self.rng = cloud, cloud.rng
-        self.sites = SimpleNamespace(helper=cloud[HELPER])
+    def __init__(self, cloud, seed, encoding):
+        self.cloud, self.rng = cloud, random.Random(seed)
+        self.origin, self.helper = cloud.add('paris'), cloud.add('brest')
+        self.readers = [
+            cloud.add('rennes', transfer_encoding='stored'),
+            cloud.add('nantes', transfer_encoding='smallest'),
+        ]
+        cloud.start()
+        size = self.rng.randrange(2_500_000, 3_500_000)
+        self.image, self.data = updates.create(
+            cloud, self.origin, self.rng, encoding, size
+        )
+        cloud.sync()
+        self.network = cloud.environment.network
         self.cuts_links = False
-        self.repeatable = 0.0
+        self.repeatable = _OVERHEAD
         self._reads = []
-        self._faults_running = 0
 
     def some_seconds(self, most):
         return self.rng.uniform(0.05, most)
@@ -105,101 +87,103 @@ class Round:
     @property
     def is_moving(self):
         """Whether a read is still running."""
-        return not all(read.has_ended for read in self._reads)
+        return not all(read.future.done() for read in self._reads)
 
-    def restart(self, site):
-        """Start a new agent at a site, and repeat its interrupted reads."""
-        site.start(
-            transfer_rate=RateSchedule(_RATE),
-            transfer_encoding=_ENCODINGS.get(site.name, EncodingMode.AUTO),
-        )
+    def restart(self, node):
+        """Start a killed node, and repeat its interrupted reads."""
+        node.start()
         for read in self._reads:
-            if read.site is site and not read.has_ended:
-                read.received.clear()
-                self.cloud.clock.after(0, read.run, site.process)
+            if read.node is node and not read.future.done():
+                self._begin(read)
 
-    def _create_image(self, convert):
-        origin = self.cloud[ORIGIN]
-        size = self.rng.randrange(3_000_000, 5_000_000)
-        if convert is None:
-            return origin.create(size)
-        disk = qcow2_images.disk(self.rng, 2 * size)
-        origin.upload(convert(disk), geo_policy='everywhere')
-        self.cloud.clock.run(30)
-        return origin.upload(convert(qcow2_images.update(self.rng, disk, 0.3)))
+    def _begin(self, read):
+        read.future = self.cloud.background(
+            read.node.images.download, self.image, read.start, read.length
+        )
 
-    def run(self, *faults, update='no update'):
-        cloud, clock, rng = self.cloud, self.cloud.clock, self.rng
-        image = self._create_image(_UPDATES[update])
-        size = len(image.data)
-        clock.run(5)
-        Read(cloud[HELPER], image, size // 3, size // 3).run()
-        for name in READERS:
-            cloud[name].stop()
-            self.restart(cloud[name])
-        clock.run(5)
-        cloud.network.forget()
-        started_at = clock.now
+    def run(self, *faults):
+        cloud, rng, size = self.cloud, self.rng, len(self.data)
+        has_attack = any(fault in _OF_PEERS for fault in faults)
+        part = () if has_attack else (size // 3, size // 3)
+        self.helper.images.download(self.image, *part)
+        for node in self.readers:
+            node.reload(transfer_rate=_RATE)
+        cloud.sleep(5)
+        self.network.bytes.clear()
+        started_at = cloud.environment.monotonic()
         self._reads = [
-            Read(cloud[name], image, *byte_range)
-            for name in READERS
+            Read(node, *byte_range)
+            for node in self.readers
             for byte_range in (
                 (),
-                (rng.randrange(size), rng.randrange(1, size // 4)),
-                (rng.randrange(size), rng.randrange(1, size // 4)),
+                (rng.randrange(size), rng.randrange(1, size // 8)),
+                (rng.randrange(size), rng.randrange(1, size // 8)),
             )
         ]
         for read in self._reads:
-            clock.after(0, read.run, read.site.process)
-        # Readers soon have the helper's chunks and stop asking it, so half of
-        # the rounds begin with the faults.
-        clock.run(rng.choice((0, rng.uniform(0, 0.6))) * size / _RATE)
+            self._begin(read)
+        cloud.sleep(rng.choice((0, rng.uniform(0, 0.4))) * size / _RATE)
         assert self.is_moving, 'the faults must begin during the reads'
-        for fault in faults:
-            self.repeatable += _RETRANSMIT_FRACTION
-            self._faults_running += 1
-            clock.after(0, lambda fault=fault: self._inject(fault))
-        assert clock.wait_for(
-            lambda: not (self.is_moving or self._faults_running),
+        self.repeatable += _RETRANSMIT_FRACTION * len(faults)
+        injected = [cloud.background(self._inject, fault) for fault in faults]
+        cloud.wait_for(
+            lambda: not self.is_moving and all(f.done() for f in injected),
             _DEADLINE_SECONDS,
-        ), self._reads
+        )
+        for future in injected:
+            future.result()
         for read in self._reads:
-            read.check(may_fail=self.cuts_links)
-        self._check_traffic(size, clock.now - started_at)
-        self._check_recovery(image)
+            read.check(self.data, may_fail=self.cuts_links)
+        self._check_traffic(cloud.environment.monotonic() - started_at)
+        self._check_recovery()
 
     def _inject(self, fault):
         for seconds in fault(self):
-            self.cloud.clock.wait(seconds)
-        self._faults_running -= 1
+            self.cloud.sleep(seconds)
 
-    def _check_traffic(self, size, seconds):
-        for name in READERS:
-            received = self.cloud.network.traffic[name].into
-            assert received <= (1 + self.repeatable) * size, f'P5: {name}'
-            assert received <= 1.05 * _RATE * (seconds + BURST_SECONDS), (
-                f'P6: {name}'
+    def _check_traffic(self, seconds):
+        for node in self.readers:
+            received = sum(
+                self.network.bytes[other.site, node.site]
+                for other in self.cloud
             )
+            most = (1 + self.repeatable) * len(self.data)
+            assert received <= most, f'P5: {node}'
+            most = 1.05 * _RATE * (seconds + BURST_SECONDS)
+            assert received <= most, f'P6: {node}'
 
-    def _check_recovery(self, image):
+    def _check_recovery(self):
         """Check that each reader obtains an intact replica after the fault."""
-        self.cloud.clock.run(30)
-        for name in READERS:
-            site = self.cloud[name]
-            for source in (site.agent.storage, NoSource()):
-                read = Read(site, image)
-                read.run(source)
-                read.check()
-            damage = list(check.check(site.store, sample_fraction=1.0))
-            assert not damage, f'P2: {name}'
+        for node in self.readers:
+            is_correct = node.images.download(self.image) == self.data
+            assert is_correct and node.has(self.image), f'P2: {node}'
+            damage = problems(node.store, sample_fraction=1.0)
+            assert not (damage or node.store.damaged.changes()), f'P2: {node}'
+
+
+# -- faults -------------------------------------------------------------------
+def _peer_fault(attack):
+    def fault(stage):
+        """A source misbehaves for a while after its next request."""
+        sources = stage.origin, stage.helper
+        with attacks.first_source(stage.cloud, sources, attack) as attacker:
+            while not attacker.requests and stage.is_moving:
+                yield 0.05
+            yield stage.some_seconds(5.0)
+
+    fault.__name__ = attack.__name__
+    return fault
 
 
 def _some_links(stage):
-    """Return the link from a reader to the origin, or to all other sites."""
+    """Return the links from the readers to the origin, or to all sites."""
     stage.cuts_links = True
-    reader = stage.rng.choice(READERS)
-    others = stage.rng.choice(([ORIGIN], simulated_cloud.ZONES))
-    return {(reader, other) for other in others if other != reader}
+    others = stage.rng.choice(([stage.origin], stage.cloud))
+    return {
+        (reader.site, other.site)
+        for reader, other in itertools.product(stage.readers, others)
+        if other is not reader
+    }
 
 
 def one_way(stage):
@@ -208,130 +192,165 @@ def one_way(stage):
         stage.rng.choice((link, link[::-1]))
         for link in sorted(_some_links(stage))
     }
-    stage.cloud.network.cuts |= links
+    stage.cloud.cuts |= links
     yield stage.some_seconds(5.0)
-    stage.cloud.network.cuts -= links
+    stage.cloud.cuts -= links
 
 
 def flapping(stage):
     """Links fail and recover several times."""
     links = _some_links(stage)
     for _ in range(stage.rng.randrange(3, 10)):
-        stage.cloud.network.cuts |= links
+        stage.cloud.cuts |= links
         yield stage.some_seconds(0.3)
-        stage.cloud.network.cuts -= links
+        stage.cloud.cuts -= links
         yield stage.some_seconds(0.5)
 
 
 def delay_spikes(stage):
     """A round trip sometimes takes up to three seconds."""
-    network, links = stage.cloud.network, _some_links(stage)
-    latency = network.latency
     for _ in range(stage.rng.randrange(1, 4)):
         delay = stage.some_seconds(1.5)
-        with mock.patch.object(
-            network,
-            'latency',
-            lambda *link, delay=delay: (
-                delay if link in links else latency(*link)
-            ),
-        ):
+        with mock.patch('tests.cloud.network._LATENCY_SECONDS', delay):
             yield stage.some_seconds(1.0)
         yield stage.some_seconds(0.5)
 
 
 def killed(stage):
-    """Agents are killed and started again."""
+    """The origin and the readers are killed and started again."""
     stage.cuts_links = True
-    for _ in range(stage.rng.randrange(1, 3)):
-        site = stage.cloud[stage.rng.choice((ORIGIN, *READERS))]
-        site.kill()
+    for node in stage.rng.sample([stage.origin, *stage.readers], 3):
+        node.kill()
         yield stage.some_seconds(0.5)
-        stage.restart(site)
+        stage.restart(node)
+        yield stage.some_seconds(1.0)
 
 
 def store_full(stage):
-    """A reader's chunk store reaches its size limit."""
+    """The readers' chunk stores reach their size limits."""
     # Chunks that could not be stored are downloaded again.
     stage.repeatable += 1.0
-    store = stage.cloud[stage.rng.choice(READERS)].store
-    store.limit = store.used_bytes() + stage.rng.randrange(1, 1_000_000)
+    stores = [node.agent._store for node in stage.readers]
+    for store in stores:
+        store.limit = store.used_bytes() + stage.rng.randrange(1, MB)
     yield stage.some_seconds(5.0)
-    store.limit = 0
+    for store in stores:
+        store.limit = 0
 
 
-_OF_PEERS = (
-    transfer_faults.wrong_bytes,
-    transfer_faults.stalls,
-    transfer_faults.lies,
-    transfer_faults.inflates,
+def cache_deleted(stage):
+    """An operator deletes the encoded blocks, again and again."""
+    for _ in range(5):
+        yield stage.some_seconds(1.0)
+        for node in stage.cloud:
+            shutil.rmtree(node.data / 'chunks' / 'encoded', ignore_errors=True)
+
+
+def collected(stage):
+    """The readers collect garbage, which must spare their downloads."""
+    for node in stage.readers * 2:
+        yield stage.some_seconds(1.0)
+        with contextlib.suppress(TimeoutError):  # The node has been killed.
+            node.attempt('store', 'gc', timeout=5)
+
+
+_OF_PEERS = [
+    _peer_fault(attack)
+    for attack in (
+        attacks.corrupt,
+        attacks.truncated,
+        attacks.stalls,
+        attacks.trickles,
+        attacks.lacks,
+        attacks.pending,
+    )
+]
+_KINDS = (
+    _OF_PEERS,
+    [one_way, flapping, delay_spikes],
+    [killed],
+    [store_full, cache_deleted, collected],
 )
-_OF_LINKS = (one_way, flapping, delay_spikes)
-_KINDS = (_OF_PEERS, _OF_LINKS, (killed,), (store_full,))
+_FAULTS = [fault for kind in _KINDS for fault in kind]
 
 
-def _rounds(regular, long):
-    """Return the (update, rounds) parameters of regular and long runs."""
-    plain, *updates = _UPDATES
-    return [
-        *((update, regular) for update in _UPDATES),
-        pytest.param(plain, long, marks=pytest.mark.long),
-        *(
-            pytest.param(update, long // 4, marks=pytest.mark.long)
-            for update in updates
-        ),
-    ]
+# -- tests --------------------------------------------------------------------
+@contextlib.contextmanager
+def _round(rng, encoding, *faults):
+    seed = rng.getrandbits(32)
+    print(f'Seed {seed}: {encoding},', *(fault.__name__ for fault in faults))
+    with open_cloud(seed) as cloud:
+        stage = Round(cloud, seed, encoding)
+        stage.run(*faults)
+        yield stage
 
 
-def _run_rounds(make_cloud, rng, rounds, update, choose_faults):
-    for _ in range(rounds):
-        seed, faults = rng.getrandbits(32), choose_faults()
-        print(f'Seed {seed}:', *(fault.__name__ for fault in faults))
-        with make_cloud(seed) as cloud:
-            Round(cloud).run(*faults, update=update)
+def _run_round(rng, encoding, *faults):
+    with _round(rng, encoding, *faults):
+        pass
 
 
-@pytest.mark.parametrize('update, rounds', _rounds(1, 20))
-@pytest.mark.parametrize(
-    'fault',
-    [fault for kind in _KINDS for fault in kind],
-    ids=lambda fault: fault.__name__,
-)
-def test_p2_p5_p6_reads_survive_a_fault(
-    make_cloud, rng, fault, update, rounds
-):
-    _run_rounds(make_cloud, rng, rounds, update, lambda: [fault])
-
-
-@pytest.mark.parametrize('update, rounds', _rounds(2, 60))
-def test_p2_p5_p6_reads_survive_concurrent_faults(
-    make_cloud, rng, update, rounds
-):
-    def choose_faults():
-        kinds = rng.sample(_KINDS, rng.randint(2, len(_KINDS)))
-        return [rng.choice(kind) for kind in kinds]
-
-    _run_rounds(make_cloud, rng, rounds, update, choose_faults)
-
-
-def test_the_checks_detect_unverified_chunks(make_cloud, monkeypatch):
-    """A wrong chunk either stays in the store, or is downloaded again."""
-    monkeypatch.setattr(sources, '_matches', lambda name, payload: True)
-    with pytest.raises(AssertionError, match=r'^P[25]: '):
-        for seed in range(8):
-            with make_cloud(seed) as cloud:
-                Round(cloud).run(transfer_faults.wrong_bytes)
+def _some_faults(rng):
+    kinds = rng.sample(_KINDS, rng.randint(2, len(_KINDS)))
+    return [rng.choice(kind) for kind in kinds]
 
 
 @pytest.mark.parametrize(
-    'update, encoding',
-    list(zip(_UPDATES, ('compressed', 'delta', 'qcow2-delta'), strict=True)),
+    'fault, encoding',
+    list(zip(_FAULTS, itertools.cycle(updates.ENCODINGS))),
+    ids=lambda value: getattr(value, '__name__', value),
 )
-def test_the_rounds_cover_every_encoding(make_cloud, update, encoding):
-    with make_cloud(1) as cloud:
-        Round(cloud).run(transfer_faults.lies, update=update)
-        trackers = [cloud[n].agent.transfers.traffic.tracker for n in READERS]
+def test_p2_p5_p6_reads_survive_a_fault(rng, fault, encoding):
+    _run_round(rng, encoding, fault)
+
+
+@pytest.mark.parametrize('encoding', updates.ENCODINGS)
+def test_the_rounds_cover_both_forms_of_a_block(rng, encoding):
+    with _round(rng, encoding) as stage:
+        trackers = [n.agent.transfers.traffic.tracker for n in stage.readers]
+        record = stage.origin.records.get('image', stage.image)
+        (manifest,) = read_image_info(record).manifests
         assert [
-            tracker.get_stats(cloud.images[-1].manifest).encoding
+            tracker.get_stats(stage.image, manifest).encoding
             for tracker in trackers
         ] == ['stored', encoding]
+
+
+def test_p8_concurrent_faults_leave_nothing_behind(rng):
+    with _round(rng, 'delta', *map(rng.choice, _KINDS)) as stage:
+        for image in stage.origin.images.list():
+            stage.origin.images.delete(image)
+            stage.origin.run('trash', 'purge', image)
+
+        def is_empty(node):
+            node.run('store', 'gc')
+            store = node.store
+            return not (
+                store.refs.all()
+                or store.index.totals()[0]
+                or list(store.dead_sessions())
+                or list(store.path.glob('encoded/*'))
+            )
+
+        stage.cloud.sleep(30)
+        stage.cloud.wait_for(lambda: all(map(is_empty, stage.cloud)))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize('encoding', updates.ENCODINGS)
+@pytest.mark.parametrize('number', range(30))
+def test_p2_p5_p6_reads_survive_random_faults(rng, encoding, number):
+    _run_round(rng, encoding, rng.choice(_FAULTS))
+    _run_round(rng, encoding, *_some_faults(rng))
+
+
+def test_the_checks_detect_unverified_chunks(rng, monkeypatch):
+    monkeypatch.setattr(compression.StoredChunk, 'unpack', _unverified)
+    with pytest.raises(AssertionError, match=r'^P2: '):
+        _run_round(rng, 'compressed', _OF_PEERS[0])
+
+
+def _unverified(chunk, name):
+    with contextlib.suppress(errors.ChunkCorrupt):
+        return compression.unpack(name, *chunk)
+    return chunk.stored

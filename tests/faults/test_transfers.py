@@ -1,79 +1,90 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Transfers under faults (P1, P2, P5 to P8).
+"""The transfer faults that a simulation cannot show: agents that are killed in
+a system call, and disks that are really full (P1, P2, P5).
 
-Clients get correct data or a clear error, and traffic and disk contents stay
-within bounds. ``transfer_rounds`` defines the workload and checks, and
-``transfer_faults`` the faults. Each fault runs once with real processes;
-``test_simulated_transfers`` repeats the faults with many seeds.
+``test_simulated_transfers`` has the other faults, and
+``tests/hostile/test_connections.py`` the floods of connections.
 """
+
+import contextlib
 
 import pytest
 
-from tests.faults.real_sites import ReusableSites
-from tests.faults.transfer_faults import (
-    ALL,
-    OF_DISKS,
-    OF_LINKS,
-    OF_PEERS,
-    killed,
+from glance_geo.core.images.image_info import read_image_info
+from glance_geo.replication.rpc.local_client import LocalAgent
+from glance_geo.store.chunks.chunkstore import ChunkStore
+from glance_geo.store.download import ImageReader
+from tests.cloud.replicas import MB
+from tests.faults import updates
+from tests.support import disks
+
+pytestmark = pytest.mark.real_time
+disk = disks.disk  # a fixture
+
+# No test depends on how fast an agent starts, or on how busy the machine is.
+_PATIENCE = {'read_stall_timeout': 300, 'peer_timeout': 120}
+both_forms = pytest.mark.parametrize(
+    'mode, encoding', [('stored', 'stored'), ('smallest', 'compressed')]
 )
-from tests.faults.transfer_rounds import Round
-from tests.faults.transfer_sites import Sites
-from tests.support.polling import poll
 
 
-@pytest.fixture(scope='module')
-def kept(tmp_path_factory):
-    sites = ReusableSites(tmp_path_factory, Sites)
-    yield sites
-    sites.stop()
+def assert_intact(node, image, data):
+    assert node.images.download(image) == data and node.has(image)
+    assert node.run('store', 'check', '--read-data') == []
+    assert not node.store.damaged.changes()
 
 
-def _run_rounds(kept, rng, rounds, choose):
-    for number in range(rounds):
-        seed, faults = rng.getrandbits(32), choose()
-        names = ', '.join(fault.__name__ for fault in faults)
-        print(f'Round {number + 1}, seed {seed}: {names}')
-        Round(kept.get(), seed).run(*faults)
+@both_forms
+def test_p1_a_read_continues_after_both_agents_were_killed(
+    make_cloud, rng, mode, encoding
+):
+    cloud = make_cloud('paris', 'rennes', transfer_encoding=mode, **_PATIENCE)
+    paris, rennes = cloud
+    image, data = updates.create(cloud, paris, rng, encoding, 8 * MB)
+    cloud.sync()
+    # At this rate, the download cannot end before the kills.
+    paris.spawn()
+    rennes.spawn(transfer_rate=50_000)
+    (manifest,) = read_image_info(rennes.records.get('image', image)).manifests
+    # This reader outlives the node's services, as glance-api would.
+    agent = LocalAgent(str(rennes.directory / 'agent.sock'), 300)
+    with contextlib.closing(ChunkStore(rennes.data / 'chunks')) as store:
+        pieces, _ = ImageReader(store, image, manifest, agent).read()
+        first = next(pieces)
+        rest = cloud.background(b''.join, pieces)
+        # The agent runs the request for the rest of the first block.
+        cloud.wait_for(lambda: rennes.status().reads.waiting)
+        for node in cloud:
+            node.kill()
+        assert not (rest.done() or rennes.has(image))
+        rennes.spawn(transfer_rate=None)
+        paris.spawn()
+        is_correct = first + rest.result(300) == data
+        assert is_correct
+    assert_intact(rennes, image, data)
 
 
-@pytest.mark.parametrize('fault', ALL, ids=lambda fault: fault.__name__)
-def test_images_move_while_something_fails(kept, rng, fault):
-    if fault in OF_DISKS and not kept.get().has_disk:
-        pytest.skip('mounting a tmpfs needs root')
-    _run_rounds(kept, rng, 1, lambda: [fault])
-
-
-@pytest.mark.long
-def test_images_move_while_several_things_fail(kept, rng):
-    kinds = [OF_PEERS, OF_LINKS, [killed]]
-    if kept.get().has_disk:
-        kinds.append(OF_DISKS)
-
-    def choose():
-        some = rng.sample(kinds, rng.randrange(2, len(kinds) + 1))
-        return [rng.choice(kind) for kind in some]
-
-    _run_rounds(kept, rng, 10, choose)
-
-
-def test_p8_nothing_is_left_of_images_that_are_deleted(kept, rng):
-    """This includes leftovers from the faults of earlier tests."""
-    _run_rounds(kept, rng, 1, lambda: [])
-
-    def is_empty(site):
-        site.collect()
-        site.store.collect()  # the packs that glance-api wrote last
-        return not (
-            site.store.refs.all()
-            or site.store.index.totals()[0]
-            or site.store.pack_files()
-        )
-
-    for site in kept.get():
-        assert poll(lambda its=site: is_empty(its), 60, 0.02), (
-            site.name,
-            site.store.refs.all(),
-            site.store.index.totals(),
-            site.store.pack_files(),
-        )
+@both_forms
+@pytest.mark.usefixtures('disk')  # It skips the test without root.
+def test_p2_a_read_succeeds_on_a_disk_without_a_free_byte(
+    make_cloud, rng, mode, encoding
+):
+    cloud = make_cloud('paris', transfer_encoding=mode, **_PATIENCE)
+    paris, rennes = *cloud, cloud.add('rennes')
+    with contextlib.closing(disks.SmallDisks()) as mounts:
+        chunks = mounts.mount(rennes.data / 'chunks', 80)
+        paris.stop()
+        cloud.start()
+        image, data = updates.create(cloud, paris, rng, encoding, 4 * MB)
+        cloud.sync()
+        # The agent has begun to store the replica when the disk fills up.
+        assert rennes.images.download(image, 0, 100_000) == data[:100_000]
+        filler = chunks / 'something else'
+        with filler.open('wb', 0) as file, contextlib.suppress(OSError):
+            while True:
+                file.write(bytes(MB))
+        is_correct = rennes.images.download(image) == data
+        assert is_correct and not rennes.has(image)
+        filler.unlink()
+        assert_intact(rennes, image, data)
+        rennes.kill()
