@@ -11,7 +11,9 @@ import contextlib
 import pytest
 
 from glance_geo.core.images.image_info import read_image_info
+from glance_geo.core.transfer.blocks import ImageData
 from glance_geo.replication.rpc.local_client import LocalAgent
+from glance_geo.replication.transfer import encoder
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader
 from tests.cloud.replicas import MB
@@ -22,10 +24,21 @@ pytestmark = pytest.mark.real_time
 disk = disks.disk  # a fixture
 
 # No test depends on how fast an agent starts, or on how busy the machine is.
-_PATIENCE = {'read_stall_timeout': 300, 'peer_timeout': 120}
+_TIMEOUTS = {'read_stall_timeout': 300, 'peer_timeout': 120}
 both_forms = pytest.mark.parametrize(
     'mode, encoding', [('stored', 'stored'), ('smallest', 'compressed')]
 )
+
+
+@pytest.fixture(autouse=True)
+def encode_in_threads(monkeypatch):
+    """The encoder's own process would starve on a busy machine."""
+
+    def run(directory, job):
+        with contextlib.closing(ChunkStore(directory)) as store:
+            yield from encoder.run(store, job)
+
+    monkeypatch.setattr('glance_geo.assembly.encoder.run_in_child', run)
 
 
 def assert_intact(node, image, data):
@@ -38,14 +51,18 @@ def assert_intact(node, image, data):
 def test_p1_a_read_continues_after_both_agents_were_killed(
     make_cloud, rng, mode, encoding
 ):
-    cloud = make_cloud('paris', 'rennes', transfer_encoding=mode, **_PATIENCE)
+    cloud = make_cloud('paris', 'rennes', transfer_encoding=mode, **_TIMEOUTS)
     paris, rennes = cloud
     image, data = updates.create(cloud, paris, rng, encoding, 8 * MB)
     cloud.sync()
-    # At this rate, the download cannot end before the kills.
-    paris.spawn()
-    rennes.spawn(transfer_rate=50_000)
     (manifest,) = read_image_info(rennes.records.get('image', image)).manifests
+    # Fill the cache before paris becomes a process of its own.
+    lookup = ImageData(image, manifest), [], 0, mode == 'smallest'
+    encodings = paris.agent.transfers.encodings
+    cloud.wait_for(lambda: not encodings.find(*lookup).is_pending)
+    paris.spawn()
+    # At this rate, the download cannot end before the kills.
+    rennes.spawn(transfer_rate=50_000)
     # This reader outlives the node's services, as glance-api would.
     agent = LocalAgent(str(rennes.directory / 'agent.sock'), 300)
     with contextlib.closing(ChunkStore(rennes.data / 'chunks')) as store:
@@ -69,7 +86,7 @@ def test_p1_a_read_continues_after_both_agents_were_killed(
 def test_p2_a_read_succeeds_on_a_disk_without_a_free_byte(
     make_cloud, rng, mode, encoding
 ):
-    cloud = make_cloud('paris', transfer_encoding=mode, **_PATIENCE)
+    cloud = make_cloud('paris', transfer_encoding=mode, **_TIMEOUTS)
     paris, rennes = *cloud, cloud.add('rennes')
     with contextlib.closing(disks.SmallDisks()) as mounts:
         chunks = mounts.mount(rennes.data / 'chunks', 80)
