@@ -297,9 +297,6 @@ class AgentClock(agent_clock.Clock):
     def time_us(self) -> int:
         return int(self.time() * 1e6)
 
-    def thread_time(self) -> float:
-        return 0.0  # Simulated work takes no time.
-
     def sleep(self, seconds: float) -> None:
         self._clock.wait(seconds)
 

@@ -22,9 +22,6 @@ class Clock(Protocol):
     def time_us(self) -> int:
         """Return microseconds since 1970, the unit of times in records."""
 
-    def thread_time(self) -> float:
-        """Return the CPU seconds that the calling thread has used."""
-
     def sleep(self, seconds: float) -> None:
         """Block for the given time."""
 
@@ -46,9 +43,6 @@ class SystemClock(Clock):
 
     def time_us(self) -> int:
         return time.time_ns() // 1000
-
-    def thread_time(self) -> float:
-        return time.thread_time()
 
     def sleep(self, seconds: float) -> None:
         time.sleep(seconds)

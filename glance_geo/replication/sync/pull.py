@@ -390,16 +390,6 @@ class RecordIngester:
             seen.pop(pruned_key(name), None)
         return seen
 
-    def lacks(self, name: str) -> bool:
-        """Return True if some writes of one writer may still be missing.
-
-        A write is missing if the peer did not send it, or if this site did not
-        store it.
-
-        :param name: the writer's key in version vectors
-        """
-        return self._has_undecodable or name in self._limits
-
 
 def pull(
     records: SiteRecords,
