@@ -101,6 +101,8 @@ class Source:
         another member of the swarm, by block
     :ivar is_proven: its latest request delivered data
     :ivar failed_at: only a request that starts later can end the backoff
+    :ivar is_limited: that was only a part of the requested chunks, as under a
+        bandwidth limit. Such short requests are never late.
     """
 
     node: str
@@ -110,6 +112,7 @@ class Source:
     blocks: set[int] | None = None
     referred: dict[int, float] = dataclasses.field(default_factory=dict)
     is_proven: bool = False
+    is_limited: bool = False
     failures: int = 0
     failed_at: float = -math.inf
     retry_at: float = -math.inf
@@ -357,11 +360,12 @@ class Schedule:
             source.failures, source.retry_at = 0, -math.inf
         if delivered:
             source.is_proven = True
+            source.is_limited = not delivered >= request.names
             if source.is_member:
                 request.download.swarm_delivered_at = now
             for demand in demands:
                 demand.causes = dict.fromkeys(demand.causes)
-            if delivered >= request.names and not request.is_urgent:
+            if not (source.is_limited or request.is_urgent):
                 request.download.received.add(request.number)
 
     def _record_failure(
@@ -660,6 +664,7 @@ class _SourceChoice:
             ),
             key=lambda s: (
                 s.rank is not SourceRank.SAME_SITE,
+                s.is_limited,
                 not s.is_member,
             ),
         )
