@@ -20,6 +20,8 @@ from glance_geo.replication.rpc.transport import RawResponse, TransportClosed
 
 _LATENCY_SECONDS = 0.02
 _BYTES_PER_SECOND = 100e6 / 8
+# Concurrent responses share a link in turns of this many bytes, as with TCP.
+_SLICE_BYTES = 64 * 1024
 
 
 class Server:
@@ -136,13 +138,13 @@ class SimulatedTransport:
     def _body(self, link, server, response, is_data):
         piece = response.first
         while True:
-            if piece and is_data:
-                while delay := response.wait(len(piece)):
+            for start in range(0, len(piece), _SLICE_BYTES):
+                part = piece[start : start + _SLICE_BYTES]
+                while is_data and (delay := response.wait(len(part))):
                     self._clock.wait(delay)
-            if piece:
-                self._network.transmit(*link[::-1], len(piece), is_data)
+                self._network.transmit(*link[::-1], len(part), is_data)
                 self._travel(link, server, 0)
-                yield piece
+                yield part
             if response.is_complete:
                 return
             piece = self._call(server, response.more)
