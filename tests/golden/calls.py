@@ -11,7 +11,6 @@ from unittest import mock
 
 from benchlib import inprocess
 from cryptography import x509
-from glance_geo.core.transfer.requests import ComparisonRequest
 
 from glance_geo.core import errors
 from glance_geo.core.images import manifest as manifests
@@ -21,15 +20,10 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.replicas.model import decode_reports
 from glance_geo.core.topology import Address
-from glance_geo.core.transfer import bitmaps
-from glance_geo.core.transfer.priority import Priority
+from glance_geo.core.transfer import blocks
 from glance_geo.replication.pki import certificates, tokens
 from glance_geo.replication.rpc import framing, messages
-from glance_geo.replication.rpc.peer_client import (
-    EmptyDirectory,
-    PeerClient,
-    parse_swarm_info,
-)
+from glance_geo.replication.rpc.peer_client import EmptyDirectory, PeerClient
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import attestation, pull
 from tests.golden.samples import CONTENT, IMAGE, KEYS, PURGED, QUEUED, load
@@ -41,11 +35,17 @@ class MemoryImage(NamedTuple):
     """An image as the base or the target of deltas."""
 
     data: bytes
-    image: str = IMAGE
-    manifest: bytes = bytes(32)
 
     def read(self, offset, length):
         return self.data[offset : offset + length]
+
+    def read_all(self, spans):
+        return [self.read(span.offset, span.length) for span in spans]
+
+    def block(self):
+        """Return a block that has the whole image as its only chunk."""
+        name = manifests.name_of(self.data)
+        return blocks.Block(0, [name], [len(self.data)], [0])
 
 
 def manifest_of(site, image=IMAGE):
@@ -246,49 +246,25 @@ def leases(client, link):
     return list(map(type, client.call(messages.LEASES, request).results))
 
 
-@_returns([_HEAD, b''])
-def chunks_by_name(client, link):
-    names = [manifests.name_of(_HEAD), bytes(32)]
-    with client.chunks(IMAGE, link.manifest, names) as chunks:
-        return list(chunks)
-
-
-@_returns((len(CONTENT), [65536, 65536, 6000], _HEAD, 0))
-def first_request(client, link):
-    request = messages.PartsRequest(
-        image=IMAGE, manifest=link.manifest, start=0, stop=1, most=1
+def _first_chunk(client, link, list_number):
+    number = blocks.number_of(list_number, 0)
+    request = messages.BlockRequest(
+        IMAGE, link.manifest, number, messages.pack_mask(1)
     )
-    with client._request_chunks(request, 3) as frames:
-        root, segment, chunk = frames
-    manifest = manifests.parse_root(root)
-    extents = manifests.parse_segment(manifest.segments[0], segment)
-    swarm = messages.decode(frames.last, messages.SwarmSize, 'the trailer')
-    return manifest.size, [e.length for e in extents], chunk, swarm.others
+    return client.block(request).chunks[0]
 
 
-@_returns(([(1, 65536)], []))
+@_returns((len(CONTENT), [65536, 65536, 6000]))
+def manifest(client, link):
+    root = _first_chunk(client, link, blocks.ROOT_LIST).unpack(link.manifest)
+    parsed = manifests.parse_root(root)
+    (ref,) = parsed.segments
+    segment = _first_chunk(client, link, blocks.SEGMENT_LIST).unpack(ref.name)
+    extents = manifests.parse_segment(ref, segment)
+    return parsed.size, [extent.length for extent in extents]
+
+
+@_returns((1, _HEAD))
 def stored_chunks(client, link):
-    request = messages.PartsRequest(
-        image=IMAGE,
-        manifest=link.manifest,
-        places=dict([bitmaps.position_of(1, 0)]),
-        stored=True,
-        seen=0,
-        most=1,
-    )
-    with client._request_chunks(request, 1) as frames:
-        chunks = list(framing.ChunkFrameReader(frames, []))
-    return [(chunk.codec, chunk.raw) for chunk in chunks], list(
-        parse_swarm_info(frames.last)[0]
-    )
-
-
-@_returns([])
-def compare(client, link):
-    request = ComparisonRequest(
-        image=IMAGE,
-        manifest=link.manifest,
-        candidates=[],
-        priority=Priority.READ,
-    )
-    return client.compare(request).similar
+    chunk = _first_chunk(client, link, blocks.FIRST_CHUNK_LIST)
+    return chunk.codec, chunk.unpack(manifests.name_of(_HEAD))

@@ -11,12 +11,12 @@ from pathlib import Path
 from unittest import mock
 
 from glance_geo.core import errors
-from glance_geo.core.images import deltas, qcow2
+from glance_geo.core.images import qcow2, similarity
 from glance_geo.core.records import codec, digests
 from glance_geo.core.roles import Role
 from glance_geo.core.sql_events import SQLEvent
 from glance_geo.core.topology import Address
-from glance_geo.core.transfer import delta_frames, stats
+from glance_geo.core.transfer import encoded_blocks, stats
 from glance_geo.db import api
 from glance_geo.db.glance_sql import extra_fields
 from glance_geo.db.migration.read_only import open_reader
@@ -27,7 +27,7 @@ from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.cluster.recovery import Recovery
 from glance_geo.replication.pki import ca, tokens
 from glance_geo.replication.placement.controller import _ExclusionList
-from glance_geo.replication.rpc import framing, local_messages, messages
+from glance_geo.replication.rpc import local_messages, messages
 from glance_geo.replication.runtime.clock import SystemClock
 from tests.golden import backends, calls, identifiers, samples, schemas
 from tests.golden.samples import IMAGE, KEYS, UPDATED, save
@@ -40,6 +40,13 @@ _WARNING = b'THROWAWAY TEST KEY. It is public. Never use it in a deployment.\n'
 _TRANSIENT = shutil.ignore_patterns(
     'lock', '*.lock', '*-shm', '*-wal', '*-queue'
 )
+#: An image for each kind of delta, by the name of its encoding.
+DELTA_TARGETS = {
+    'delta': calls.MemoryImage(samples.DELTA_TARGET),
+    'qcow2-delta': calls.MemoryImage(
+        qcow2_images.compress(samples.DELTA_TARGET, cluster_bits=12)
+    ),
+}
 
 
 def _write_keys(keys):
@@ -224,24 +231,18 @@ def _write_collision(path, scratch):
     )
 
 
-def _write_deltas(path):
+def _write_encoded_blocks(path):
     base = calls.MemoryImage(samples.DELTA_BASE)
-    index = deltas.SimilarityIndex()
-    index.allocate(len(base.data))
-    span = qcow2.Span(0, len(base.data))
-    index.add(delta_frames.IndexedSlice(base.manifest, span, 0), base.data)
-    frames = []
-    for data in (
-        samples.DELTA_TARGET,
-        qcow2_images.compress(samples.DELTA_TARGET, cluster_bits=12),
-    ):
-        target = calls.MemoryImage(data)
-        layout = qcow2.read_layout(target.read, len(data))
-        encoder = delta_frames.FrameEncoder(target, layout, {0: base}, index)
-        frames.append(
-            encoder.encode(data, delta_frames.ChunkPlace(0, len(data)))
+    index = similarity.SimilarityIndex(len(base.data))
+    index.add(qcow2.Span(0, len(base.data)), base.data)
+
+    def encode(image):
+        layout = qcow2.read_layout(image.read, len(image.data))
+        return encoded_blocks.encode(
+            image, layout, image.block(), 1, base, index
         )
-    path.write_bytes(b''.join(framing.frames(frames, b'')))
+
+    save(path, {name: encode(image) for name, image in DELTA_TARGETS.items()})
 
 
 def _record_call(release, call):
@@ -268,7 +269,7 @@ def _record_call(release, call):
 
 
 def _write_protocols(release):
-    _write_deltas(release / 'deltas.bin')
+    _write_encoded_blocks(release / 'encoded-blocks.json')
     save(
         release / 'peer-calls.json',
         {

@@ -25,7 +25,7 @@ from glance_geo.core.replicas.model import Replica
 from glance_geo.core.roles import Role
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.core.sql_events import SQLEvent
-from glance_geo.core.transfer import stats
+from glance_geo.core.transfer import encoded_blocks, stats
 from glance_geo.db import api
 from glance_geo.db.glance_sql import extra_fields
 from glance_geo.db.records.fence import Fence
@@ -58,7 +58,6 @@ from tests.support import (
     conflicts,
     locations,
     metadata_backends,
-    qcow2_images,
 )
 
 RELEASES = sorted(
@@ -450,17 +449,14 @@ def test_peer_messages_keep_their_fields_and_defaults(release):
 
 
 @each_peer_protocol
-def test_p2_deltas_are_decoded(release):
-    stream = (release / 'deltas.bin').read_bytes()
-    reader = framing.ChunkFrameReader(
-        framing.FrameReader([stream], framing.BLOB_MAXIMUM),
-        [calls.MemoryImage(samples.DELTA_BASE)],
-    )
-    assert list(reader) == [
-        samples.DELTA_TARGET,
-        qcow2_images.compress(samples.DELTA_TARGET, cluster_bits=12),
-    ]
-    assert len(stream) < 1000, 'the sample contains plain data, not deltas'
+def test_p2_encoded_blocks_are_decoded(release):
+    base = calls.MemoryImage(samples.DELTA_BASE)
+    recorded = load(release / 'encoded-blocks.json')
+    for name, image in generator.DELTA_TARGETS.items():
+        encoded = encoded_blocks.parse(recorded[name])
+        decoded = encoded_blocks.decode(encoded, image.block(), base)
+        assert (encoded.name, decoded) == (name, {0: image.data})
+        assert len(encoded.frame) < 1000, 'the sample is not a delta'
 
 
 def test_the_messages_of_the_local_socket_are_read():
