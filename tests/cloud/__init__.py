@@ -10,6 +10,7 @@ do, and through ``node.run``, as operators do.
 - ``node``: one host, its services and its faults
 - ``images``: the requests of Glance's users
 - ``replicas``: observes and damages the replicas of images
+- ``transfers``: sends and observes block requests
 - ``programs``: the processes of a node, and the ``glance-geo`` command
 - ``simulation``, ``network``: simulated time and a simulated network
 - ``real_time``: threads, sockets and TLS

@@ -13,6 +13,7 @@ from glance_geo.replication.rpc.local_messages import LOCAL_ROUTES
 from glance_geo.replication.rpc.messages import PEER_ROUTES
 from glance_geo.store.chunks.view import LocalChunkView
 from tests.cloud.images import RequestFailed
+from tests.cloud.transfers import FIRST_BLOCK, request_block
 
 DATA = random.Random(3).randbytes(2_000_000)
 
@@ -65,37 +66,32 @@ def test_p7_both_ends_enforce_the_placement_policy(cloud, policy):
     assert rennes.has(image) == (policy == 'sites')
     with pytest.raises(RequestFailed, match='paris|rennes'):
         nantes.images.download(image)
-    manifest = manifest_of(paris)
-    with (
-        pytest.raises(errors.PeerRefused, match='geo_policy'),
-        nantes.client(paris).chunks(image, manifest, [manifest]),
-    ):
-        pass
+    with pytest.raises(errors.PeerRefused, match='geo_policy'):
+        request_block(nantes, paris, (image, manifest_of(paris)))
 
 
 def test_p7_the_hash_of_another_images_chunk_grants_nothing(cloud):
     paris, rennes, _ = cloud
     image = paris.images.create(DATA)
-    manifest, client = manifest_of(paris), rennes.client(paris)
+    data = image, manifest_of(paris)
     session = paris.store.session()
     secret = session.put_blob(b'a chunk of another image')
     session.commit((image, secret, 'x'))
-    with client.chunks(image, manifest, [secret]) as frames:
-        assert list(frames) == [b'']
-    with (
-        pytest.raises(errors.PeerRefused),
-        client.chunks(image, secret, [secret]),
-    ):
-        pass
+    with pytest.raises(errors.PeerRefused, match='has no record'):
+        request_block(rennes, paris, (image, secret))
+    # Only positions in the image's own manifest can be requested.
+    for number, mask in (0, 2), (1, 1), (FIRST_BLOCK + 1, 1), (1 << 40, 1):
+        with pytest.raises(errors.GeoError, match='outside the manifest'):
+            request_block(rennes, paris, data, number, mask)
 
 
 def test_p7_a_response_is_freed_without_garbage_collection(cloud, request):
     """The decompressor uses megabytes that Python's collector cannot count."""
     paris, rennes, _ = cloud
-    image, manifest = paris.images.create(DATA), manifest_of(paris)
+    image = paris.images.create()
     request.addfinalizer(gc.enable)
     gc.disable()
-    with rennes.client(paris).chunks(image, manifest, [manifest]) as frames:
+    with rennes.client(paris).states([f'image/{image}']) as frames:
         assert list(frames)
     reference = weakref.ref(frames)
     del frames
@@ -104,12 +100,12 @@ def test_p7_a_response_is_freed_without_garbage_collection(cloud, request):
 
 def test_p7_malformed_requests_get_a_client_error(cloud):
     paris, rennes, _ = cloud
-    chunks = {'image': '../../etc', 'manifest': bytes(32), 'names': [b'short']}
+    block = {'image': 'image', 'manifest': bytes(32), 'number': 0}
     for path, body, status in (
-        ('/v1/chunks', framing.pack({}), 400),
-        ('/v1/chunks', b'\xc1', 400),
-        ('/v1/chunks', framing.pack(chunks), 400),
-        ('/v1/chunks', framing.pack({**chunks, 'image': 'x' * 99}), 400),
+        ('/v1/block', framing.pack({}), 400),
+        ('/v1/block', b'\xc1', 400),
+        ('/v1/block', framing.pack({**block, 'mask': b'short'}), 400),
+        ('/v1/block', framing.pack({**block, 'image': 'x' * 99}), 400),
         ('/v1/records', framing.pack({'vector': [1]}), 400),
         *(
             ('/v1/reach', framing.pack({'sites': sites}), 400)
@@ -132,14 +128,16 @@ def test_p2_wrong_bytes_from_a_peer_are_never_stored(cloud, monkeypatch):
     paris, rennes, _ = cloud
     image = paris.images.create(DATA)
     cloud.sync()
-    load = LocalChunkView.load
+    load = LocalChunkView.load_unverified
 
-    def load_wrong_bytes(view, names):
-        chunks, missing = load(view, names)
-        return {n: data[:-1] + b'!' for n, data in chunks.items()}, missing
+    def load_wrong_bytes(view, places):
+        return {
+            name: chunk._replace(stored=chunk.stored[:-1] + b'!')
+            for name, chunk in load(view, places).items()
+        }
 
     # The reader's store is empty, so the patch affects only the source.
-    monkeypatch.setattr(LocalChunkView, 'load', load_wrong_bytes)
+    monkeypatch.setattr(LocalChunkView, 'load_unverified', load_wrong_bytes)
     with pytest.raises(RequestFailed, match='paris sent an invalid response'):
         rennes.images.download(image)
     assert rennes.store.index.totals()[0] == 0

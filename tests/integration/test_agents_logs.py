@@ -14,6 +14,7 @@ from glance_geo.core import errors
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.transfer.stats import TransferTracker
 from tests.cloud.images import RequestFailed
+from tests.cloud.transfers import request_block
 from tests.support.markers import ID
 
 DATA = random.Random(3).randbytes(6_000_000)
@@ -35,10 +36,7 @@ def test_p9_failing_downloads_of_an_image_log_few_lines(make_cloud, logged):
         paris.records, 'paris', ID, b'\1' * 32, 1000, geo_policy='everywhere'
     )
     cloud.sync()
-    while (
-        paris.requests.count('/v1/parts') + paris.requests.count('/v1/chunks')
-        < 30
-    ):
+    while paris.requests.count('/v1/block') < 30:
         rennes.run('transfer', 'retry')
         cloud.sleep(0.5)
     lines = logged(ID)
@@ -61,11 +59,8 @@ def test_p9_repeated_failures_of_a_read_are_logged_once(cloud, logged):
 def test_p9_a_source_without_the_record_does_not_repeat_the_image_id(cloud):
     """The receiver quotes this refusal in a message that names the image."""
     paris, rennes, _ = cloud
-    with (
-        pytest.raises(errors.PeerRefused, match='has no record') as refused,
-        rennes.client(paris).chunks(ID, bytes(32), [bytes(32)]),
-    ):
-        pass
+    with pytest.raises(errors.PeerRefused, match='has no record') as refused:
+        request_block(rennes, paris, (ID, bytes(32)))
     assert ID not in str(refused.value)
 
 
@@ -106,7 +101,8 @@ def test_p9_a_replica_logs_two_lines_and_its_deletion_one(cloud, logged):
     assert len(logged(image, 'is being fetched for placement, from')) == 2
     assert len(logged(image, 'is complete', 'bytes received from')) == 2
     assert len(logged(image, 'is in the trash')) == 3
-    assert len(logged(image)) == before + 7
+    encoded = logged(image, 'was encoded for other sites')
+    assert len(logged(image)) == before + 7 + len(encoded), logged(image)
 
 
 def test_p9_the_debug_level_logs_each_request(cloud, logged, caplog):
@@ -114,7 +110,7 @@ def test_p9_the_debug_level_logs_each_request(cloud, logged, caplog):
     caplog.set_level(logging.DEBUG)
     with rennes.client(paris).records({}) as frames:
         count = len(list(frames))
-    assert logged('Site paris, /v1/records: ', f'; records or chunks: {count}')
+    assert logged('Site paris, /v1/records: ', f'; records: {count}')
 
 
 def test_p9_drivers_load_without_the_libraries_that_they_may_need():

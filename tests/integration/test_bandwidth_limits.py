@@ -3,16 +3,17 @@
 delay other links.
 """
 
+import contextlib
 import random
 import threading
 import time
 
 import pytest
 from geolab import uploads
-from glance_geo.core.transfer.provider import SourceRank
 
 from glance_geo.core import errors
 from glance_geo.core.replicas import fetch_order
+from glance_geo.core.transfer import blocks
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.core.transfer.token_bucket import BURST_SECONDS
@@ -23,6 +24,7 @@ from glance_geo.replication.rpc.local_messages import (
     PauseRequest,
     ResumeRequest,
 )
+from glance_geo.replication.rpc.messages import BlockRequest, pack_mask
 from glance_geo.replication.transfer.throttle import ALL, Pauses
 from tests.support import agents
 from tests.support.agents import (
@@ -99,24 +101,16 @@ def test_p6_throttled_requests_do_not_occupy_workers(sites, seen):
     paris.agent.transfers.traffic.outgoing.set_limits(
         {'rennes': RateSchedule(1000)}
     )
-    names = [
-        extent.name
-        for ref in paris.store.view([IMAGE], manifest).manifest().segments
-        for extent in paris.store.view([IMAGE], manifest).segment(ref)
-    ]
+    number = blocks.number_of(blocks.FIRST_CHUNK_LIST, 0)
+    request = BlockRequest(IMAGE, manifest, number, pack_mask(0xFFFF))
     peer = rennes.agent.peers['paris']
 
-    def ask(start):
-        try:
-            with peer.chunks(
-                IMAGE, manifest, names[start : start + 20]
-            ) as frames:
-                list(frames)
-        except errors.GeoError:
-            pass  # aborted when the test ends
+    def ask():
+        with contextlib.suppress(errors.GeoError):  # when the test ends
+            peer.block(request)
 
-    for start in range(0, 200, 20):
-        threading.Thread(target=ask, args=(start,), daemon=True).start()
+    for _ in range(10):
+        threading.Thread(target=ask, daemon=True).start()
     wait(
         lambda: (
             paris.agent.transfers.traffic.outgoing.state().waiting.get('read')
@@ -130,46 +124,13 @@ def test_p6_throttled_requests_do_not_occupy_workers(sites, seen):
 
 
 @pytest.mark.parametrize('end', ['where it is fetched', 'where it is given'])
-@agents.with_hedging
-def test_p6_a_slow_link_does_not_delay_a_read_with_another_source(
-    sites, seen, end
-):
-    paris, rennes, nantes = sites
-    manifest, data = seen
-    assert read(nantes, manifest) == data
-    wait(
-        lambda: all(
-            source.rank is SourceRank.COMPLETE
-            for source in rennes.agent.transfers.metered_sources.candidates(
-                IMAGE, manifest
-            )
-        )
-    )
-    if end == 'where it is fetched':
-        rennes.agent.transfers.traffic.incoming.set_limits(
-            {'paris': RateSchedule(50_000)}
-        )
-    else:
-        paris.agent.transfers.traffic.outgoing.set_limits(
-            {'rennes': RateSchedule(50_000)}
-        )
-    began = time.monotonic()
-    assert read(rennes, manifest) == data
-    # The slow link alone would need 180 seconds.
-    assert time.monotonic() - began < 30
-    # The receiver counts a request only when it ends, which can be after the
-    # read. The sender counts each slice.
-    sent = paris.agent.transfers.traffic.outgoing.state().bytes
-    from_paris = sent.get('rennes', {})
-    assert sum(from_paris.values()) < SIZE / 4
-
-
-@pytest.mark.parametrize('end', ['where it is fetched', 'where it is given'])
 @pytest.mark.parametrize('kind', ['site', 'image', 'all'])
 @pytest.mark.agent_settings(read_stall_timeout=1.0)
-@agents.with_hedging
 def test_a_running_transfer_can_be_paused_and_resumed(sites, seen, end, kind):
-    paris, rennes, _ = sites
+    paris, rennes, nantes = sites
+    # As a core site, nantes could relay the data over its own links.
+    nantes.serving.stop()
+    nantes.serving = None
     manifest, data = seen
     own, other = (paris, rennes) if 'given' in end else (rennes, paris)
     request = {
@@ -190,7 +151,7 @@ def test_a_running_transfer_can_be_paused_and_resumed(sites, seen, end, kind):
 
     reader = threading.Thread(target=begin)
     reader.start()
-    wait(lambda: rennes.agent.transfers.fetcher.chunks_received > 5)
+    wait(lambda: rennes.agent.transfers.writer.chunks_received > 5)
     own.agent.transfers.traffic.pause(PauseRequest(**request))
     reader.join(120)
     assert 'paused' in failed[0]

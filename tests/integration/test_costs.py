@@ -7,26 +7,20 @@ No statement scans a whole table, and an idle node does about as much work with
 """
 
 import collections
-import contextlib
 import io
 import re
 import sqlite3
 import time
-from unittest import mock
 
 import pytest
 from benchlib import inprocess
 from geolab import uploads
-from glance_geo.core.transfer.provider import SourceRank
-from glance_geo.replication.transfer.seeder import Seeder
 
-from glance_geo.core.interfaces.sources import Candidate
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.core.transfer import concurrency
 from glance_geo.db.backends.sqlite import backend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.agent import Agent
-from glance_geo.replication.replicas import release, reporter
+from glance_geo.replication.replicas import release
 from glance_geo.replication.replicas.chunk_backend import (
     ChunkBackend,
     ReplicaSettings,
@@ -36,14 +30,11 @@ from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.settings import AgentSettings
 from glance_geo.replication.sync import anti_entropy, gc
-from glance_geo.replication.transfer import writer
 from glance_geo.store.chunks import chunkstore, compact, directory, packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.database import IndexDatabase
-from glance_geo.store.chunks.view import LocalChunkView
 from glance_geo.store.upload import upload
 from tests.support.lease_requests import grant_lease
-from tests.support.polling import poll
 from tests.support.report_helpers import watch
 
 BIG = (
@@ -348,6 +339,7 @@ def new_chunk_backend(node):
         node.agent.storage.ipfs.reconcile_soon,
         node.agent.transfers.source_finder,
         node.agent.transfers.traffic,
+        node.agent.transfers.block_cache,
         'never',
     )
 
@@ -535,128 +527,3 @@ def test_used_bytes_are_known_without_reading_pack_sizes(
         assert store.damage_count() > 0
         assert store.used_bytes() == sum(sizes(store.directory).values())
     store.close()
-
-
-def test_p7_unlisted_chunk_requests_do_not_reload_the_manifest(
-    tmp_path, monkeypatch, rng
-):
-    node = Node(tmp_path)
-    manifest = node.create(1, rng.randbytes(200_000))
-    view = node.store.view([image_id(1)], manifest)
-    members, reads = Seeder(node.agent.runtime, 'paris/paris'), []
-    read = LocalChunkView.manifest
-    monkeypatch.setattr(
-        LocalChunkView,
-        'manifest',
-        lambda self: reads.append(self) or read(self),
-    )
-    (ref, *_) = read(view).segments
-    for _ in range(5):
-        strange = rng.randbytes(32)
-        assert members.find_unlisted(view, manifest, [strange, ref.name]) == [
-            strange
-        ]
-    assert len(reads) == 1
-    # An incomplete replica is read again, because more chunks may have
-    # arrived.
-    inside, members = (
-        view.segment(ref)[0].name,
-        Seeder(node.agent.runtime, 'paris/paris'),
-    )
-    ((name, position),) = view.locate([ref.name]).items()
-    node.store.damaged.quarantine(name, position, 'x')
-    assert members.find_unlisted(view, manifest, [inside]) == [inside]
-    node.store.damaged.restore(name, position)
-    assert members.find_unlisted(view, manifest, [inside]) == []
-    node.close()
-
-
-class ObservedSource:
-    """A chunk source that calls a function before it returns each chunk."""
-
-    label = 'a test'
-
-    def __init__(self, origin, id, given):
-        self._origin, self._id, self._given = origin, id, given
-
-    @contextlib.contextmanager
-    def chunks(self, image, manifest, names, priority):
-        yield self._frames(self._origin.view([self._id], manifest), names)
-
-    def _frames(self, view, names):
-        for name in names:
-            self._given()
-            yield view.read(name)
-
-
-def test_p9_pull_progress_is_reported_without_recounting_chunks(
-    tmp_path, monkeypatch, rng
-):
-    monkeypatch.setattr(writer, 'BATCH', 4)
-    monkeypatch.setattr(reporter, '_STEP_SECONDS', 0.0)
-    monkeypatch.setattr(concurrency, '_CONNECTIONS', 1)
-    monkeypatch.setattr(concurrency, '_MAX_CONNECTIONS', 1)
-    origin, node = Node(tmp_path / 'a'), Node(tmp_path, 'rennes')
-    manifest = origin.create(1, rng.randbytes(8_000_000))
-    node.create(1, home='rennes', manifest=manifest)
-    chunk_backend, reports = node.agent.chunks, []
-    node.agent.storage.watcher.run_once()
-    count = mock.create_autospec(
-        LocalChunkView.chunk_counts, side_effect=LocalChunkView.chunk_counts
-    )
-    monkeypatch.setattr(LocalChunkView, 'chunk_counts', count)
-
-    def given():
-        chunk_backend.inventory.report_touched()
-        record = node.records.get('holding', f'{image_id(1)}.rennes/rennes')
-        if record is not None:
-            held = resolved_values(record)['holding']
-            if held['total']:
-                reports.append((held['here'], held['total']))
-
-    monkeypatch.setattr(
-        node.agent.transfers.metered_sources,
-        'candidates',
-        lambda *_: [
-            Candidate(
-                'a',
-                ObservedSource(origin.store, image_id(1), given),
-                SourceRank.COMPLETE,
-            )
-        ],
-    )
-    chunk_backend.controller.start()
-    assert poll(lambda: not chunk_backend.controller.fetches, 60, 0.01)
-    chunk_backend.controller.stop()
-    chunk_backend.inventory.report_touched()
-    given()
-    total = reports[-1][1]
-    assert reports[-1] == (total, total)
-    assert len({here for here, _ in reports}) > 10
-    assert reports == sorted(reports)
-    assert all(here < total for here, _ in reports[: total // 2])
-    assert count.call_count <= 6, 'counting does not grow with the reports'
-    count.reset_mock()
-    chunk_backend.collector.recheck_replicas()
-    assert not count.called, 'the replica is known to be complete'
-    node.store.damaged.quarantine(
-        *next(
-            iter(
-                node.store.view([image_id(1)], manifest)
-                .locate([manifest])
-                .items()
-            )
-        ),
-        'a test',
-    )
-    chunk_backend.collector.recheck_replicas()
-    given()
-    assert (
-        count.called
-        and reports[-1][0] == reports[-1][1]
-        and not resolved_values(
-            node.records.get('holding', f'{image_id(1)}.rennes/rennes')
-        )['holding']['total']
-    ), 'a damaged replica is withdrawn at once'
-    for each in (origin, node):
-        each.close()

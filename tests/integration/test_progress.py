@@ -260,7 +260,7 @@ def test_p9_a_failed_pull_is_retried_early_after_a_relevant_change(
     cloud, news
 ):
     paris, rennes, nantes = cloud
-    paris.tamper = dict.fromkeys(('/v1/chunks', '/v1/parts'), lambda body: b'')
+    paris.tamper = {'/v1/block': lambda body: b''}
     image = paris.images.create(b'data', geo_policy='everywhere')
     cloud.sync()
     cloud.wait_for(

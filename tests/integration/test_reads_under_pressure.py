@@ -36,7 +36,7 @@ def test_p5_a_nearly_full_store_downloads_an_image_once(
     data = rng.randbytes(24 * MB)
     manifest = create(paris, BIG, data)
     rennes.store.limit = limit
-    sent_before = paris.agent.chunk_handlers.sent
+    sent_before = paris.agent.block_server.sent
     received, next_collection = bytearray(), 0
     for piece in start_read(rennes, BIG, manifest):
         received += piece
@@ -46,7 +46,7 @@ def test_p5_a_nearly_full_store_downloads_an_image_once(
             rennes.store.compact()
     assert received == data
     _, chunks, _ = paris.store.view([BIG], manifest).chunk_counts()
-    assert paris.agent.chunk_handlers.sent - sent_before <= 1.08 * chunks
+    assert paris.agent.block_server.sent - sent_before <= 1.08 * chunks
 
 
 def test_a_replica_is_evicted_only_after_its_read(sites, rng):

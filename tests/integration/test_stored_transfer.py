@@ -1,84 +1,65 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Chunks cross a fast link in the form in which they are stored."""
+"""The stored form of a block: chunks as they lie in the sender's packs."""
 
-import dataclasses
+import collections
+import functools
 from unittest import mock
 
-import msgspec
 import pytest
 import zstandard
-from glance_geo.core.transfer.encoding import EncodingMode
+from msgspec.structs import replace
 
-from glance_geo.core import errors
 from glance_geo.core.images import compression
-from glance_geo.replication.rpc import framing, messages
-from tests.support import agents, packs
-from tests.support.agents import IMAGE, read, wait
+from glance_geo.core.images.compression import StoredChunk
+from glance_geo.replication.rpc import messages
+from glance_geo.replication.rpc.local_client import LocalAgent
+from glance_geo.replication.transfer.local_image import LocalImage
+from glance_geo.store.chunks.index import ChunkIndex
+from glance_geo.store.chunks.packs import PackReader, PackWriter
+from glance_geo.store.chunks.view import LocalChunkView
+from tests.cloud.images import RequestFailed
+from tests.cloud.replicas import MB, create_and_read, stored_chunks
+from tests.cloud.transfers import data_of, failures
+from tests.support import packs
+from tests.support.qcow2_images import disk
 
-pytestmark = [
-    pytest.mark.agent_settings(
-        transfer_encoding=EncodingMode.STORED, read_stall_timeout=0.0
+
+@pytest.fixture
+def cloud(make_cloud):
+    return make_cloud(
+        'paris', 'rennes', transfer_encoding='stored', read_stall_timeout=0
     )
-]
-
-authority = agents.authority  # fixtures
-sites = agents.sites
 
 
 @pytest.fixture
 def data(rng):
     """Image data with compressible chunks, a hole and incompressible ones."""
-    text = rng.randbytes(1_000_000).hex().encode()
-    return text + bytes(300_000) + rng.randbytes(1_000_000)
+    return disk(rng, MB) + bytes(300_000) + rng.randbytes(MB)
 
 
 @pytest.fixture
-def manifest(sites, data):
-    paris, rennes, _ = sites
-    manifest = paris.create(data)
-    wait(lambda: rennes.records.get('image', IMAGE))
-    return manifest
+def image(cloud, data):
+    paris, _ = cloud
+    return create_and_read(cloud, paris, data)
 
 
-def spy(target, name):
-    return mock.patch.object(target, name, wraps=getattr(target, name))
-
-
-def test_p5_chunks_are_not_compressed_again(sites, data, manifest):
-    paris, rennes, _ = sites
-    with spy(compression, 'compress') as compress:
-        assert read(rennes, manifest) == data
-    # The first response has the manifest's two blocks and one chunk.
-    assert compress.call_count <= 3
-    origin, replica = (
-        site.store.view([IMAGE], manifest) for site in (paris, rennes)
-    )
+def test_p5_chunks_are_not_compressed_again(cloud, data, image):
+    paris, rennes = cloud
+    with mock.patch.object(compression, 'compress_all', None):
+        assert rennes.images.download(image) == data
+    origin, replica = (stored_chunks(node, image) for node in cloud)
     names = packs.names_of(origin)
     assert len(names) > 50
     assert replica.load_stored(names) == origin.load_stored(names)
 
 
-def test_a_provider_may_lack_the_encoding(sites, data, manifest, monkeypatch):
-    paris, rennes, _ = sites
-    handlers, path = paris.agent.peer_server._calls, messages.PARTS.path
-    serve = handlers[path]
-
-    def ignore_the_field(caller, request):
-        return serve(caller, msgspec.structs.replace(request, stored=False))
-
-    monkeypatch.setitem(handlers, path, ignore_the_field)
-    with spy(framing, 'stored_frames') as stored_frames:
-        assert read(rennes, manifest) == data
-    assert not stored_frames.called
-
-
-def test_p2_a_provider_quarantines_a_corrupt_chunk(sites, manifest):
-    paris, rennes, _ = sites
+def test_p2_a_sender_quarantines_a_corrupt_chunk(cloud, image):
+    paris, rennes = cloud
     path, entry = packs.entry_at(paris.store, 20)
     packs.flip(path, entry.offset + entry.stored // 2)
-    with pytest.raises(errors.ImageDataUnavailable, match='paris does not'):
-        read(rennes, manifest)
-    assert paris.store.view([IMAGE], manifest).missing([entry.name])
+    with pytest.raises(RequestFailed, match='paris does not'):
+        rennes.images.download(image)
+    assert stored_chunks(paris, image).missing([entry.name])
 
 
 FORGERIES = {
@@ -97,17 +78,87 @@ FORGERIES = {
 }
 
 
-@pytest.mark.parametrize('forge', FORGERIES.values(), ids=FORGERIES)
-def test_p2_a_forged_chunk_is_not_stored(sites, manifest, monkeypatch, forge):
-    _, rennes, _ = sites
-    encode = framing.stored_frame
-    monkeypatch.setattr(
-        framing,
-        'stored_frame',
-        lambda chunk: encode(dataclasses.replace(chunk, **forge(chunk))),
-    )
-    with pytest.raises(
-        errors.ImageDataUnavailable, match='match the hash|invalid size'
-    ):
-        read(rennes, manifest)
-    assert rennes.store.view([IMAGE], manifest).chunk_counts()[0] == 3
+def test_p2_a_forged_chunk_is_not_stored(cloud, image):
+    paris, rennes = cloud
+
+    def rewrite(forge, body):
+        response = messages.decode(body, messages.BlockResponse, 'a block')
+        chunks = {
+            n: chunk._replace(**forge(chunk)) if chunk.raw > 8000 else chunk
+            for n, chunk in response.chunks.items()
+        }
+        return messages.encode(replace(response, chunks=chunks))
+
+    for name, forge in FORGERIES.items():
+        paris.tamper['/v1/block'] = functools.partial(rewrite, forge)
+        with pytest.raises(RequestFailed, match='invalid|match the hash'):
+            rennes.images.download(image)
+        # Only the root and the first segment of the manifest are stored.
+        assert rennes.status().chunks_received == 2, name
+    assert failures(rennes)['paris'].keys() == {'invalid'}
+
+
+# -- costs --------------------------------------------------------------------
+CALLS_PER_BLOCK = {
+    ('paris', 'requests'): 1.2,
+    ('paris', 'index queries'): 2.5,
+    ('paris', 'disk reads'): 3.5,
+    ('paris', 'hashed chunks'): 0.5,
+    ('rennes', 'index queries'): 6,
+    ('rennes', 'disk reads'): 1.5,
+    ('rennes', 'disk syncs'): 1.2,
+    ('rennes', 'local requests'): 1.2,
+}
+
+
+@pytest.fixture
+def calls(cloud, monkeypatch):
+    """Counts the expensive calls of the agents, by site and name."""
+    counts = collections.Counter()
+
+    def count(label, owner, name):
+        original = getattr(owner, name)
+
+        def counted(*arguments, **options):
+            process = cloud.environment.clock.process
+            for node in cloud:
+                if process is node.agent_program.process or (
+                    owner is LocalAgent and process.node is node
+                ):
+                    counts[node.site, label] += 1
+            return original(*arguments, **options)
+
+        monkeypatch.setattr(owner, name, counted)
+
+    def start():
+        count('index queries', ChunkIndex, 'locate')
+        count('disk reads', PackReader, 'read')
+        count('disk syncs', PackWriter, 'sync')
+        count('hashed chunks', StoredChunk, 'unpack')
+        count('local requests', LocalAgent, 'ensure')
+        count('recounts', LocalChunkView, 'chunk_counts')
+        return counts
+
+    return start
+
+
+@pytest.mark.parametrize('caller', ['read', 'pull'])
+def test_p5_the_calls_per_block_are_few(cloud, rng, calls, caller):
+    """Guards the CPU time of fast links. A block has 64 chunks."""
+    paris, rennes = cloud
+    image = create_and_read(cloud, paris, disk(rng, 32 * MB))
+    index = LocalImage(paris.store, data_of(paris, image)).index
+    count = len(list(index.data_blocks()))
+    chunks = stored_chunks(paris, image).chunk_counts()[1]
+    counts = calls()
+    if caller == 'read':
+        rennes.images.download(image)
+    else:
+        paris.images.update(image, geo_policy='everywhere')
+        cloud.wait_for(lambda: rennes.status().chunks_received == chunks)
+    counts['paris', 'requests'] = paris.requests.count('/v1/block')
+    # The manifest and the first chunk take a few requests of their own.
+    for call, limit in CALLS_PER_BLOCK.items():
+        assert counts[call] <= limit * (count + 4), call
+    assert chunks <= counts['rennes', 'hashed chunks'] <= chunks + 8
+    assert counts['rennes', 'recounts'] <= 6

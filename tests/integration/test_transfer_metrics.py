@@ -72,19 +72,18 @@ def test_p9_the_first_transfer_over_a_link_is_an_increase(sites):
     assert [before.get(key) for key in moved] == [0]
 
 
-def test_p9_metrics_count_transfer_failures(sites):
+def test_p9_metrics_count_transfer_failures(sites, monkeypatch):
     paris, rennes, _ = sites
     manifest = paris.create(data_of(100_000))
     wait(lambda: rennes.records.get('image', IMAGE))
-    provider = rennes.agent.transfers.traffic.limited(
-        rennes.agent.peers['paris'], 'paris'
-    )
     before = metrics(rennes)
-    with (
-        pytest.raises(errors.PeerRefused),
-        provider.chunks(IMAGE, bytes(32), [manifest]) as frames,
-    ):
-        list(frames)
+
+    def refuse(*arguments):
+        raise errors.PeerRefused('a test')
+
+    monkeypatch.setattr(paris.agent.block_server, '_authorize', refuse)
+    with pytest.raises(errors.ImageDataUnavailable):
+        rennes.agent.transfers.fetcher.pull(IMAGE, manifest)
     labels = ('peer', 'paris'), ('reason', 'refused'), ('site', 'rennes')
     name = 'glance_geo_transfer_failures_total'
     assert (before[name, *labels], metrics(rennes)[name, *labels]) == (0, 1)

@@ -1,345 +1,369 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Transfers between real agents, with link failures and concurrent readers."""
+"""Downloads of image data, with link failures and concurrent readers.
 
+The tests count bytes, requests and simulated seconds.
+"""
+
+import gc
 import logging
-import threading
-import time
-from concurrent.futures import ThreadPoolExecutor
+import random
 
 import pytest
-from glance_geo.replication.transfer.download import Download
 
 from glance_geo.core import errors
-from glance_geo.core.interfaces.sources import ReadPosition
-from glance_geo.core.transfer import schedule
-from glance_geo.replication.rpc import messages
-from glance_geo.replication.transfer import writer
-from glance_geo.store.chunks.view import LocalChunkView
-from glance_geo.store.download import ImageReader
-from tests.support import agents
-from tests.support.agents import (
-    IMAGE,
-    Site,
+from glance_geo.core.transfer import blocks
+from glance_geo.replication.transfer.dispatcher import ImageDownload
+from glance_geo.replication.transfer.manifest_index import ManifestIndex
+from tests.cloud.images import RequestFailed
+from tests.cloud.replicas import MB, create_and_read, stored_chunks
+from tests.cloud.transfers import (
     data_of,
-    has_complete_replica,
-    read,
-    wait,
+    failures,
+    read_together,
+    record_exchanges,
+    stats,
 )
+from tests.support.packs import names_of
 
-authority = agents.authority  # fixtures
-sites = agents.sites
-
-
-def wait_for_metadata(manifest, *readers):
-    for site in readers:
-        wait(lambda site=site: site.records.get('image', IMAGE))
+DATA = random.Random(3).randbytes(12 * MB)
+SMALL = DATA[: MB // 2]
 
 
-def start_read(site, manifest):
-    """Start a read; return its first piece and an iterator over the rest."""
-    pieces, _ = ImageReader(
-        site.store, IMAGE, manifest, site.agent.storage
-    ).read()
-    return next(pieces), pieces
+@pytest.fixture
+def exchanges(cloud, monkeypatch):
+    return record_exchanges(cloud, monkeypatch)
 
 
-def block_all_but_first_request(site, monkeypatch):
-    """Make a site answer only the first request of a read.
-
-    :returns: an event that releases the other requests
-    """
-    release, calls = threading.Event(), site.agent.peer_server._calls
-    answer = calls[messages.PARTS.path]
-
-    def slow(caller, document):
-        assert document.start is not None or release.wait(30)
-        return answer(caller, document)
-
-    monkeypatch.setitem(calls, messages.PARTS.path, slow)
-    return release
+@pytest.fixture
+def cloud(make_cloud):
+    """Three sites on links of 1 MB/s, which do not encode blocks."""
+    cloud = make_cloud(transfer_encoding='stored')
+    cloud.environment.network.bytes_per_second = MB
+    return cloud
 
 
-def test_p5_a_started_read_waits_for_its_only_source(sites, caplog):
-    paris, rennes, _ = sites
-    data = data_of(40_000_000)
-    manifest = paris.create(data)
-    wait_for_metadata(manifest, rennes)
-    caplog.set_level(logging.INFO)
-    first, rest = start_read(rennes, manifest)
-    paris.serving.stop()
-    assert not has_complete_replica(rennes, manifest)
-    back = threading.Timer(2.0, paris.serve, [paris.port])
-    back.start()
-    assert first + b''.join(rest) == data
-    back.join()
+def upload(cloud, data=DATA, **properties):
+    """Create an image at the first site, and wait until all sites list it."""
+    return create_and_read(cloud, next(iter(cloud)), data, **properties)
+
+
+def start_read(cloud, node, image):
+    """Start a download, and return its future once some data is stored."""
+    read = cloud.background(node.images.download, image)
+    cloud.wait_for(lambda: node.status().chunks_received > 10)
+    assert not read.done()
+    return read
+
+
+def timed(cloud, function, *arguments):
+    """Return the result of a function, and the simulated seconds it took."""
+    started_at = cloud.environment.monotonic()
+    return function(*arguments), cloud.environment.monotonic() - started_at
+
+
+def result_of(cloud, future):
+    cloud.wait_for(future.done)
+    return future.result()
+
+
+def chunk_count(node, image):
+    return stored_chunks(node, image).chunk_counts()[1]
+
+
+def fill_disk(node, monkeypatch):
+    directory = node.agent.transfers.writer.store.directory
+    monkeypatch.setattr(directory, 'free_bytes', lambda: -1)
+
+
+# -- outages ------------------------------------------------------------------
+def test_p5_a_started_read_waits_for_its_only_source(cloud, caplog):
+    paris, rennes, _ = cloud
+    image = upload(cloud)
+    read = start_read(cloud, rennes, image)
+    paris.kill()
+    cloud.sleep(10)
+    paris.start()
+    assert result_of(cloud, read) == DATA
     # The warning is logged once, however many retries there were.
-    warnings = [
+    (warning,) = (
         record.getMessage()
         for record in caplog.records
         if 'is waiting for a source' in record.getMessage()
         and record.levelno == logging.WARNING
-    ]
-    assert len(warnings) == 1
-    assert 'site paris' in warnings[0]
-    total = paris.store.view([IMAGE], manifest).chunk_counts()[1]
-    assert rennes.agent.transfers.fetcher.chunks_received <= total
+    )
+    assert 'site paris' in warning
+    assert rennes.status().chunks_received == chunk_count(paris, image)
 
 
-@pytest.mark.agent_settings(read_stall_timeout=1.0)
-def test_p2_a_read_fails_after_the_stall_timeout(sites):
-    paris, rennes, _ = sites
-    manifest = paris.create(data_of(40_000_000))
-    wait_for_metadata(manifest, rennes)
-    _, rest = start_read(rennes, manifest)
-    paris.serving.stop()
-    start_time = time.monotonic()
-    with pytest.raises(errors.ImageDataUnavailable, match='paris'):
-        list(rest)
-    assert time.monotonic() - start_time >= 1.0
+def test_p2_a_read_fails_after_the_stall_timeout(cloud):
+    paris, rennes, _ = cloud
+    rennes.restart(read_stall_timeout=5)
+    read = start_read(cloud, rennes, upload(cloud))
+    paris.kill()
+    cloud.sleep(4.9)
+    assert not read.done()
+    cloud.sleep(10)
+    with pytest.raises(RequestFailed, match='503.*paris'):
+        read.result(0)
 
 
-@pytest.mark.agent_settings(read_stall_timeout=120.0)
-def test_p5_a_read_that_starts_in_an_outage_waits(sites, caplog):
-    paris, rennes, _ = sites
-    data = data_of(1_000_000)
-    manifest = paris.create(data)
-    wait_for_metadata(manifest, rennes)
-    paris.serving.stop()
-    with ThreadPoolExecutor() as pool:
-        reading = pool.submit(read, rennes, manifest)
-        wait(lambda: 'is waiting for a source' in caplog.text)
-        paris.serve(paris.port)
-        assert reading.result() == data
+def test_p5_a_read_that_starts_in_an_outage_waits(cloud):
+    paris, rennes, _ = cloud
+    image = upload(cloud, SMALL)
+    paris.kill()
+    read = cloud.background(rennes.images.download, image)
+    cloud.sleep(5)
+    paris.start()
+    assert result_of(cloud, read) == SMALL
 
 
-@pytest.mark.agent_settings(read_stall_timeout=1.0)
-def test_p2_a_read_that_began_on_a_full_disk_goes_on_when_there_is_room(
-    sites, monkeypatch
+def test_a_read_succeeds_right_after_a_failed_one(cloud):
+    paris, rennes, _ = cloud
+    rennes.restart(read_stall_timeout=0)
+    image = upload(cloud, SMALL)
+    paris.kill()
+    with pytest.raises(RequestFailed, match='503'):
+        rennes.images.download(image)
+    paris.start()
+    assert rennes.images.download(image) == SMALL
+
+
+@pytest.mark.parametrize('rejections', [3, 1000])
+def test_a_busy_source_is_asked_again_for_a_while(
+    cloud, monkeypatch, rejections
 ):
-    """The manifest data that was read on the full disk was not stored."""
-    paris, rennes, _ = sites
-    data = data_of(12_000_000)
-    manifest = paris.create(data)
-    wait_for_metadata(manifest, rennes)
+    paris, rennes, _ = cloud
+    rennes.restart(read_stall_timeout=0)
+    image, server = upload(cloud, SMALL), paris.agent.block_server
+    remaining, respond = list(range(rejections)), server._respond
 
-    def is_full(copies=False):
-        raise errors.StoreFull('no room')
+    def busy(*arguments):
+        if remaining:
+            remaining.pop()
+            raise errors.PeerBusy('too many concurrent requests')
+        return respond(*arguments)
 
-    with monkeypatch.context() as full:
-        full.setattr(rennes.store, 'check_space', is_full)
-        first, rest = start_read(rennes, manifest)
-    assert first + b''.join(rest) == data
-    assert rennes.store.view([IMAGE], manifest).manifest().size == len(data)
+    monkeypatch.setattr(server, '_respond', busy)
+    reads = [cloud.background(rennes.images.download, image) for _ in range(3)]
+    cloud.sleep(6)
+    assert {bool(read.exception(0)) for read in reads} == {bool(remaining)}
+    assert bool(remaining) == (rejections == 1000)
 
 
-def test_a_new_source_is_used_after_a_failed_read(sites, monkeypatch):
-    paris, rennes, _ = sites
-    data = data_of(1_000_000)
-    manifest = paris.create(data)
-    wait_for_metadata(manifest, rennes)
-    sources = rennes.agent.transfers.metered_sources
-    find = sources.candidates
-    monkeypatch.setattr(sources, 'candidates', lambda *image: [])
+# -- local changes during a download ------------------------------------------
+def test_p2_a_read_that_began_on_a_full_disk_is_stored_later(
+    cloud, monkeypatch
+):
+    """The manifest that was read on the full disk was not stored."""
+    _, rennes, _ = cloud
+    image = upload(cloud)
+    with monkeypatch.context() as patch:
+        fill_disk(rennes, patch)
+        read = cloud.background(rennes.images.download, image)
+        cloud.wait_for(lambda: rennes.status().chunks_passed_through > 10)
+    assert result_of(cloud, read) == DATA
+    assert stored_chunks(rennes, image).manifest().size == len(DATA)
+
+
+def test_p2_a_read_survives_a_change_of_dedup_scope(cloud):
+    """The image becomes public, and its replica is evicted."""
+    paris, rennes, _ = cloud
+    image = upload(cloud)
+    read = start_read(cloud, rennes, image)
+    paris.images.update(image, visibility='public')
+    cloud.sync()
+    rennes.store.drop_replica(*data_of(rennes, image))
+    assert result_of(cloud, read) == DATA
+
+
+def test_p9_a_lost_manifest_is_not_blamed_on_the_source(cloud, monkeypatch):
+    paris, rennes, _ = cloud
+    data = data_of(paris, image := upload(cloud, SMALL))
+    pull = rennes.agent.transfers.fetcher.pull
+
+    def lost(*arguments):
+        raise errors.ChunkMissing('the segment is not stored on this node')
+
+    with monkeypatch.context() as patch:
+        patch.setattr(ManifestIndex, 'numbers_in', lost)
+        with pytest.raises(errors.ImageDataUnavailable, match='local store'):
+            rennes.agent_program.run(pull, *data)
+    assert not failures(rennes)
+    rennes.agent_program.run(pull, *data)
+    assert rennes.has(image)
+
+
+def test_no_state_of_an_image_outlives_its_download(cloud):
+    def count_downloads():
+        gc.collect()
+        return sum(type(found) is ImageDownload for found in gc.get_objects())
+
+    _, rennes, _ = cloud
+    image, before = upload(cloud, SMALL), count_downloads()
+    rennes.images.download(image)
+    assert count_downloads() > before
+    cloud.sleep(70)
+    assert count_downloads() <= before
+    assert not list(rennes.store.directory.sessions.iterdir())
+
+
+# -- shared downloads ---------------------------------------------------------
+def test_p5_readers_and_a_pull_share_one_transfer(cloud):
+    paris, rennes, _ = cloud
+    cloud.environment.network.bytes_per_second = 100 * MB
+    image, starts = upload(cloud), (0, 0, 5 * MB)
+    pull = rennes.agent.transfers.fetcher.pull
+    cloud.background(rennes.agent_program.run, pull, *data_of(paris, image))
+    reads = [
+        cloud.background(rennes.images.download, image, n) for n in starts
+    ]
+    for start, read in zip(starts, reads, strict=True):
+        assert result_of(cloud, read) == DATA[start:]
+    assert paris.status().chunks_sent == chunk_count(paris, image)
+
+
+def test_p5_pass_through_readers_share_one_transfer(cloud, monkeypatch):
+    paris, rennes, _ = cloud
+    image = upload(cloud)
+    fill_disk(rennes, monkeypatch)
+    assert read_together(cloud, [rennes] * 3, image) == [DATA] * 3
+    assert paris.status().chunks_sent == chunk_count(paris, image)
+    assert not rennes.status().chunks_received
+
+
+def test_p7_chunks_in_memory_do_not_serve_another_image(cloud, monkeypatch):
+    paris, rennes, _ = cloud
+    image, twin = upload(cloud, SMALL), upload(cloud, SMALL)
+    fill_disk(rennes, monkeypatch)
+    assert rennes.images.download(image) == SMALL
+    paris.kill()
     with pytest.raises(errors.ImageDataUnavailable):
-        read(rennes, manifest)
-    (transfer,) = (
-        rennes.agent.transfers.fetcher._dispatcher._downloads.values()
-    )
-    assert transfer.is_idle
-    monkeypatch.setattr(sources, 'candidates', find)
-    assert read(rennes, manifest) == data
+        rennes.agent_program.run(
+            rennes.agent.transfers.fetcher.read,
+            *data_of(rennes, twin),
+            names_of(stored_chunks(paris, twin)),
+        )
 
 
-def test_p5_two_readers_at_different_places_share_one_transfer(sites):
-    paris, rennes, _ = sites
-    data = data_of(12_000_000)
-    manifest = paris.create(data)
-    wait_for_metadata(manifest, rennes)
-    results = {}
-
-    def go(start):
-        results[start] = read(rennes, manifest, start=start)
-
-    readers = [
-        threading.Thread(target=go, args=(start,)) for start in (0, 5_000_000)
-    ]
-    for thread in readers:
-        thread.start()
-    for thread in readers:
-        thread.join()
-    assert results == {0: data, 5_000_000: data[5_000_000:]}
-    total = paris.store.view([IMAGE], manifest).chunk_counts()[1]
-    assert paris.agent.chunk_handlers.sent == total
-    # A chunk can be read a moment before it is counted.
-    wait(lambda: rennes.agent.transfers.fetcher.chunks_received == total)
+def test_p9_images_with_identical_content_have_their_own_figures(cloud):
+    _, rennes, _ = cloud
+    image, twin = upload(cloud, SMALL), upload(cloud, SMALL)
+    assert data_of(rennes, image).manifest == data_of(rennes, twin).manifest
+    rennes.images.download(image)
+    moved = stats(rennes, image).moved
+    assert moved > len(SMALL) and stats(rennes, twin) is None
+    rennes.images.download(twin)
+    assert stats(rennes, twin).moved < 1000
+    assert stats(rennes, image).moved == moved
 
 
-def test_p5_chunks_that_arrive_with_the_manifest_are_fetched_once(
-    sites, monkeypatch
+def test_p9_received_bytes_are_counted_before_a_block_is_complete(cloud):
+    """Otherwise monitoring would show no traffic on a slow link."""
+    _, rennes, _ = cloud
+    cloud.environment.network.bytes_per_second = 100_000
+    image = upload(cloud, DATA[: 2 * MB])
+    cloud.background(rennes.images.download, image)
+    cloud.sleep(5)
+    status = rennes.status()
+    assert status.chunks_received < 5
+    assert status.transfers.received.total_bytes('paris') > 300_000
+    assert stats(rennes, image).moved > 300_000
+
+
+# -- priorities and limits ----------------------------------------------------
+def test_p5_the_first_bytes_do_not_wait_for_a_whole_block(cloud, exchanges):
+    _, rennes, _ = cloud
+    rennes.images.abort_download(upload(cloud))
+    first = next(e for e in exchanges if blocks.is_data(e.request.number))
+    assert len(first.response.chunks) == 1 and exchanges.index(first) <= 2
+
+
+@pytest.mark.parametrize('offset', [3 * MB, 11 * MB], ids=['near', 'far'])
+@pytest.mark.parametrize('policy', ['on-demand', 'everywhere'])
+@pytest.mark.parametrize('limited', [None, 'paris', 'rennes'])
+def test_p6_a_range_read_does_not_wait_behind_a_download(
+    make_cloud, limited, policy, offset
 ):
-    """The reader needs the first segment before it is on the disk."""
-    paris, rennes, _ = sites
-    data = data_of(1_000_000)
-    manifest = paris.create(data)
-    wait_for_metadata(manifest, rennes)
-    segment_wanted = threading.Event()
-    want, write = (
-        Download.request_chunks,
-        writer.ChunkBatchWriter._store_batch,
+    cloud = make_cloud('paris', 'rennes', transfer_encoding='stored')
+    paris, rennes = cloud
+    if limited:
+        (paris if limited == 'paris' else rennes).reload(transfer_rate='1M')
+    else:
+        cloud.environment.network.bytes_per_second = MB
+    image = paris.images.create(DATA, geo_policy=policy)
+    cloud.sync()
+    if policy == 'on-demand':
+        cloud.background(rennes.images.download, image)
+    cloud.sleep(2)
+    part, seconds = timed(cloud, rennes.images.download, image, offset, 4096)
+    assert part == DATA[offset:][:4096] and not rennes.has(image)
+    # A block takes two seconds.
+    assert seconds < 0.5
+
+
+@pytest.mark.parametrize('is_stored', [True, False])
+def test_p6_a_limit_holds_and_is_used(cloud, monkeypatch, is_stored):
+    paris, rennes, _ = cloud
+    rennes.restart(transfer_rate='100K')
+    image = upload(cloud, DATA[: 3 * MB])
+    if not is_stored:
+        fill_disk(rennes, monkeypatch)
+    _, seconds = timed(cloud, rennes.images.download, image)
+    assert 0.95 < seconds / 30 < 1.2
+    assert paris.status().chunks_sent == chunk_count(paris, image)
+
+
+# -- several sources ----------------------------------------------------------
+def test_p5_two_sources_share_a_download(cloud, exchanges):
+    paris, rennes, nantes = cloud
+    image = create_and_read(cloud, paris, DATA, nantes)
+    cloud.sleep(30)  # Until then, paris refers readers to nantes.
+    exchanges.clear()
+    _, seconds = timed(cloud, rennes.images.download, image)
+    assert seconds < 0.7 * len(DATA) / MB
+    assert sum(exchange.size for exchange in exchanges) < 1.01 * len(DATA)
+
+
+@pytest.mark.parametrize('end', ['sender', 'receiver'])
+def test_p6_a_slow_link_does_not_delay_a_read_with_another_source(cloud, end):
+    paris, rennes, nantes = cloud
+    image = create_and_read(cloud, paris, DATA, nantes)
+    # Of two equal sources, rennes prefers the one whose name comes first.
+    if end == 'sender':
+        nantes.reload(site_transfer_rate='rennes 50K')
+    else:
+        rennes.reload(site_transfer_rate='nantes 50K')
+    data, seconds = timed(cloud, rennes.images.download, image)
+    # The slow link needs 40 seconds for one block.
+    assert data == DATA and seconds < 30
+
+
+@pytest.mark.parametrize(
+    'policy, fault',
+    [('everywhere', None), ('on-demand', 'lies'), ('everywhere', 'stalls')],
+)
+def test_p5_the_origin_of_a_swarm_sends_about_one_copy(
+    make_cloud, rng, policy, fault
+):
+    names = [f'site{number}' for number in range(5)]
+    cloud = make_cloud(*names, transfer_encoding='stored')
+    origin, *readers = cloud
+    network, data = cloud.environment.network, rng.randbytes(20 * MB)
+    network.bytes_per_second = MB
+    image = origin.images.create(data, geo_policy=policy)
+    cloud.sync()
+    if policy == 'on-demand':
+        for node in readers:
+            cloud.background(node.images.download, image)
+    cloud.sleep(3)
+    if fault == 'stalls':
+        readers.pop().suspend()
+    elif fault == 'lies':
+        readers.pop().tamper['/v1/block'] = lambda body: body[::-1]
+    _, seconds = timed(
+        cloud, cloud.wait_for, lambda: all(n.has(image) for n in readers)
     )
-
-    def want_and_signal(transfer, waiter, places):
-        want(transfer, waiter, places)
-        segment_wanted.set()
-
-    def write_only_the_manifest_early(writer, project, batch):
-        assert batch[0].name == manifest or segment_wanted.wait(60)
-        write(writer, project, batch)
-
-    monkeypatch.setattr(Download, 'request_chunks', want_and_signal)
-    monkeypatch.setattr(writer, 'BATCH', 1)
-    monkeypatch.setattr(
-        writer.ChunkBatchWriter, '_store_batch', write_only_the_manifest_early
-    )
-    assert read(rennes, manifest) == data
-    total = paris.store.view([IMAGE], manifest).chunk_counts()[1]
-    assert paris.agent.chunk_handlers.sent == total
-
-
-def test_read_ahead_does_not_recheck_local_chunks(sites, monkeypatch):
-    """On a fast link that meant 32,768 lookups four times a second. The reader
-    waited for them, and a 20 GB read slowed to 3 MB/s.
-    """
-    for name in ('_READ_AHEAD_MIN', '_READ_AHEAD_MAX'):
-        monkeypatch.setattr(schedule, name, 16)
-    paris, rennes, _ = sites
-    manifest = paris.create(data_of(12_000_000))
-    wait_for_metadata(manifest, rennes)
-    read(rennes, manifest, length=4_000_000)
-    fetcher, lookups, missing = (
-        rennes.agent.transfers.fetcher,
-        [],
-        LocalChunkView.missing,
-    )
-
-    def counted(view, names):
-        if names and threading.current_thread() is threading.main_thread():
-            lookups.append(names)
-        return missing(view, names)
-
-    def reader_is_at(start):
-        reading = ReadPosition('slow', start, 12_000_000, 0, True)
-        fetcher.ensure(IMAGE, manifest, [], reading=reading)
-
-    reader_is_at(0)
-    monkeypatch.setattr(LocalChunkView, 'missing', counted)
-    for start in range(50):
-        reader_is_at(start)
-    assert not lookups
-    before = fetcher.chunks_received
-    reader_is_at(3_900_000)
-    wait(lambda: fetcher.chunks_received > before)
-
-
-def test_p5_the_first_bytes_come_with_the_first_answer(sites, monkeypatch):
-    """Otherwise the manifest, segment and chunk would cost a round trip each.
-    The read also does not wait for later data, such as the next segment.
-    """
-    paris, rennes, _ = sites
-    data = data_of(6_000_000)
-    manifest = paris.create(data)
-    wait_for_metadata(manifest, rennes)
-    release = block_all_but_first_request(paris, monkeypatch)
-    first, rest = start_read(rennes, manifest)
-    release.set()
-    assert first + b''.join(rest) == data
-
-
-def test_p2_a_read_survives_a_change_of_dedup_scope(sites, monkeypatch):
-    """This happens if the image becomes public and its replica is evicted."""
-    paris, rennes, _ = sites
-    data = data_of(6_000_000)
-    manifest = paris.create(data)
-    wait_for_metadata(manifest, rennes)
-    release = block_all_but_first_request(paris, monkeypatch)
-    first, rest = start_read(rennes, manifest)
-    results = []
-    reading = threading.Thread(
-        target=lambda: results.append(first + b''.join(rest)), daemon=True
-    )
-    reading.start()
-    fetcher = rennes.agent.transfers.fetcher
-    (transfer,) = fetcher._dispatcher._downloads.values()
-    wait(lambda: transfer._waiters)
-    monkeypatch.setattr(fetcher._sources, 'permit', lambda *image: 'another')
-    rennes.store.drop_replica(IMAGE, manifest)
-    # A new replica would need the manifest from paris, which is blocked.
-    rennes.store.add_replica(IMAGE, manifest, 'another')
-    fetcher.ensure(IMAGE, manifest, [manifest])
-    assert transfer not in fetcher._dispatcher._downloads.values()
-    release.set()
-    reading.join(20)
-    assert results == [data]
-
-
-def test_p6_a_read_does_not_wait_for_a_background_pull(sites, monkeypatch):
-    """On a saturated link, that may take minutes."""
-    paris, rennes, _ = sites
-    data = data_of(1_000_000)
-    manifest = paris.create(data)
-    wait_for_metadata(manifest, rennes)
-    release, asked = threading.Event(), threading.Event()
-    calls = paris.agent.peer_server._calls
-    answer = calls[messages.CHUNKS.path]
-
-    def slow(caller, document):
-        asked.set()
-        assert release.wait(30)
-        return answer(caller, document)
-
-    monkeypatch.setitem(calls, messages.CHUNKS.path, slow)
-    pull = threading.Thread(
-        target=rennes.agent.transfers.fetcher.pull, args=(IMAGE, manifest)
-    )
-    pull.start()
-    assert asked.wait(30)
-    assert read(rennes, manifest) == data
-    # The pull is still waiting and has not timed out.
-    assert not rennes.agent.transfers.traffic.incoming.state().failures
-    release.set()
-    pull.join()
-
-
-def test_p5_many_sites_fetch_from_the_origin_about_once(tmp_path, authority):
-    all_sites = [Site(f'site{n}', tmp_path, authority) for n in range(5)]
-    for site in all_sites:
-        site.serve()
-    for site in all_sites:
-        site.connect([peer for peer in all_sites if peer is not site])
-    for site in all_sites:
-        site.run()
-    try:
-        origin, *readers = all_sites
-        data = data_of(20_000_000)
-        manifest = origin.create(data)
-        wait_for_metadata(manifest, *readers)
-        results = []
-        threads = [
-            threading.Thread(
-                target=lambda site=site: results.append(
-                    read(site, manifest) == data
-                )
-            )
-            for site in readers
-        ]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-        assert results == [True] * 4
-        total = origin.store.view([IMAGE], manifest).chunk_counts()[1]
-        # Without sharing between readers, the origin would send it four times.
-        assert origin.agent.chunk_handlers.sent <= 2 * total
-    finally:
-        for site in all_sites:
-            site.stop()
+    sent = sum(network.bytes[origin.site, name] for name in names)
+    # Without the swarm, it would send four copies.
+    assert sent < (2 if fault else 1.15) * len(data)
+    assert seconds < 1.5 * len(data) / MB

@@ -4,10 +4,9 @@
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import read_image_info
 from tests.cloud.images import RequestFailed
-from tests.cloud.replicas import MB, create_and_read, holders, stored_chunks
-from tests.support.packs import names_of
+from tests.cloud.replicas import MB, create_and_read, holders
+from tests.cloud.transfers import data_of, record_exchanges, request_block
 
 ZONES = {'paris': 'eu-west', 'rennes': 'eu-north', 'nantes': 'us'}
 
@@ -19,18 +18,6 @@ def cloud(make_cloud):
         node.restart(zone=ZONES[node.site])
     cloud.sync()
     return cloud
-
-
-def request_chunks(node, source, image, names=None):
-    """Request chunks as a compromised site does, without its own checks."""
-    (manifest,) = read_image_info(source.records.get('image', image)).manifests
-
-    def request():
-        peer = node.agent.peers[source.site]
-        with peer.chunks(image, manifest, names or [manifest]) as frames:
-            return list(frames)
-
-    return node.agent_program.run(request)
 
 
 @pytest.mark.parametrize('zones', ['eu-*', 'eu-west,rennes'])
@@ -45,18 +32,24 @@ def test_p7_image_data_reaches_only_sites_in_its_zones(cloud, zones):
     # No site sends chunks to a compromised site that ignores the rule.
     for source in (paris, rennes):
         with pytest.raises(errors.PeerRefused, match='geo_zones='):
-            request_chunks(nantes, source, image)
+            request_block(nantes, source, data_of(source, image))
     assert not nantes.has(image)
 
 
-def test_p7_narrower_zones_stop_a_running_response(cloud, rng):
-    """Nantes ignores the change, and continues to read one long response."""
+def test_p7_narrower_zones_stop_a_running_download(cloud, rng, monkeypatch):
+    """Nantes ignores the change. It gets only the blocks that are underway."""
     paris, _, nantes = cloud
-    cloud.environment.network.bytes_per_second = 200_000
-    image = create_and_read(cloud, paris, rng.randbytes(8 * MB))
-    names = names_of(stored_chunks(paris, image))
-    frames = cloud.background(request_chunks, nantes, paris, image, names)
-    cloud.sleep(5)
+    cloud.environment.network.bytes_per_second = 500_000
+    image = create_and_read(cloud, paris, rng.randbytes(12 * MB))
+    monkeypatch.setattr(
+        nantes.agent.transfers.sources, 'permit', lambda *_: ''
+    )
+    exchanges = record_exchanges(cloud, monkeypatch)
+    read = cloud.background(nantes.images.download, image)
+    cloud.sleep(1)
     paris.images.update(image, geo_zones='eu-*')
-    cloud.wait_for(frames.done)
-    assert frames.result()[0] and not frames.result()[-1]
+    underway = len(exchanges)
+    cloud.wait_for(read.done)
+    assert isinstance(read.exception(), RequestFailed)
+    assert exchanges[underway:] and not nantes.has(image)
+    assert not any(exchange.size for exchange in exchanges[underway:])

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sketches estimate the fraction of chunks that two images share."""
+"""Estimates of how similar two images are, and the search for similar data."""
 
 import random
 
@@ -34,3 +34,30 @@ def test_any_part_of_a_large_image_approximates_the_fraction(
         similarity.sketch([other[:1500], other[1500:]]),
     )
     assert abs(fraction - tenths / 10) < 0.35
+
+
+def index_of(chunks):
+    index = similarity.SimilarityIndex(sum(map(len, chunks)))
+    for number, data in enumerate(chunks):
+        index.add(number, data)
+    return index
+
+
+@given(st.integers(0, 2**32), st.integers(0, 24), st.integers(0, 31))
+def test_p5_a_modified_chunk_matches_its_original(seed, changes, number):
+    rng = random.Random(seed)
+    chunks = [rng.randbytes(32768) for _ in range(32)]
+    changed = bytearray(chunks[number])
+    for _ in range(changes):
+        at = rng.randrange(len(changed))
+        if rng.random() < 0.5:
+            changed[at] ^= 1 << rng.randrange(8)
+        else:
+            changed[at:at] = rng.randbytes(rng.randrange(40))
+    assert list(next(index_of(chunks).find(bytes(changed)))) == [number]
+
+
+def test_unrelated_data_matches_nothing(rng):
+    index = index_of([rng.randbytes(32768)])
+    assert not any(index.find(rng.randbytes(32768)))
+    assert not any(index.find(b''))

@@ -6,7 +6,6 @@ They lack some tasks of the production agent. New tests use ``tests/cloud``.
 
 import pytest
 from geolab import uploads
-from glance_geo.core.transfer.arrivals import DEFAULT_HEDGE_BUDGET
 
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.roles import Role
@@ -37,9 +36,6 @@ IMAGE = '11111111-2222-3333-4444-555555555555'
 # idle agents held it two thirds of the time. Change notifications keep
 # replication prompt at this longer interval.
 _INTERVALS = Intervals(sync=1.0, tombstones=1.0, silence=0.2)
-
-with_hedging = pytest.mark.agent_settings(hedge_budget=DEFAULT_HEDGE_BUDGET)
-"""Marks a test whose agents repeat late chunk requests, as in production."""
 
 
 def wait(condition, seconds=60):
@@ -220,12 +216,8 @@ def marked_settings(request):
     """Return the ``AgentSettings`` fields for the sites of a test, as a dict.
 
     The test's ``agent_settings`` marks are merged, and the closest mark wins.
-
-    Hedging is disabled unless a mark enables it. An agent decides by the wall
-    clock that a request is late, so hedging makes the number of transferred
-    bytes depend on the load of the machine.
     """
-    settings = {'hedge_budget': 0}
+    settings = {}
     for mark in reversed(list(request.node.iter_markers('agent_settings'))):
         settings |= mark.kwargs
     return settings

@@ -52,6 +52,7 @@ def backend(runtime, records, changes):
         released=mock.Mock(),
         sources=mock.Mock(),
         traffic=mock.Mock(),
+        block_cache=mock.Mock(),
         default_fill='never',
     )
 

@@ -6,13 +6,12 @@ segment, so each distinct segment must be read only once.
 import struct
 
 import pytest
-from glance_geo.replication.api.delta_indexer import DeltaIndexer
-from glance_geo.replication.transfer.seeder import Seeder
 
 from glance_geo.core import errors
 from glance_geo.core.images import compression
 from glance_geo.core.images.manifest import name_of, parse_root
-from glance_geo.replication.transfer import delta
+from glance_geo.core.transfer.blocks import ImageData
+from glance_geo.replication.transfer import encoder
 from glance_geo.replication.transfer.local_image import LocalImage
 from glance_geo.store.chunks.view import LocalChunkView
 from tests.support import chunks
@@ -40,8 +39,9 @@ def stored(store):
     return manifest
 
 
-def test_p7_each_segment_is_read_once(runtime, store, monkeypatch):
-    view = store.view([IMAGE], stored(store))
+def test_p7_each_segment_is_read_once(store, monkeypatch):
+    data = ImageData(IMAGE, stored(store))
+    view = store.view([IMAGE], data.manifest)
     reads, read = [], LocalChunkView.read
     monkeypatch.setattr(
         LocalChunkView,
@@ -53,18 +53,11 @@ def test_p7_each_segment_is_read_once(runtime, store, monkeypatch):
     assert coverage.size == TIMES * (len(HERE) + len(AWAY))
     assert coverage.present == TIMES * len(HERE)
     assert coverage.missing == len(AWAY)
-    names = [name_of(HERE), name_of(AWAY), name_of(b'of no image')]
-    seeder = Seeder(runtime, 'paris/paris')
-    (unlisted,) = seeder.find_unlisted(view, view._name, names)
-    assert unlisted == names[-1]
-    assert list(delta._names(view)) == [names[:2]]
-    base = LocalImage(IMAGE, view._name, view, seeder.tables)
-    encoder = DeltaIndexer(runtime, seeder)
-    assert encoder.open(base, {0: base}, True, may_defer=True)
+    (block,) = LocalImage(store, data).index.data_blocks()
+    assert block.names == [name_of(HERE), name_of(AWAY)]
+    job = encoder.Job(data, [data], [[block.number]])
+    assert list(encoder.run(store, job)) == [encoder.Output(0)]
     assert len(reads) < 20
-    reads.clear()
-    assert encoder.rank(base, {0: base}) == []
-    assert len(reads) < 5
 
 
 def test_p7_segment_listed_with_different_sizes_is_rejected():
