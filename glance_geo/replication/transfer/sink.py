@@ -201,6 +201,7 @@ class Sink:
     ):
         self._writer, self._store = writer, writer.store
         self._data, self._project = data, project
+        self._manifest_parts: set[bytes] = set()
         self.error: errors.GeoError = errors.StoreUnusable(
             'the locally stored chunks cannot be read'
         )
@@ -249,7 +250,10 @@ class Sink:
         :param source: the label of the sender
         :raises GeoError: the image is no longer allowed at this site
         """
-        if self._try(chunks, source):
+        # Garbage collection keeps only the chunks that a stored part of the
+        # manifest lists, so the parts that are in memory go along.
+        parts = self.in_memory(self._manifest_parts.copy())
+        if self._try({**parts, **chunks}, source):
             return True
         for name, chunk in chunks.items():
             self._writer.memory.put((self._data, name), chunk)
@@ -301,6 +305,7 @@ class Sink:
         :raises ChunkMissing: the part has not arrived, or has been removed
         """
         if chunk := self.load([name]).get(name):
+            self._manifest_parts.add(name)
             return chunk.unpack(name)
         raise errors.ChunkMissing(
             f'chunk {name.hex()} is not stored on this node'
