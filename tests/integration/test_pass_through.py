@@ -174,10 +174,7 @@ def test_pass_through_fails_without_a_source(pair, monkeypatch):
     _disk_full(rennes, monkeypatch)
     paris.serving.stop()
     paris.serving = None
-    with pytest.raises(
-        errors.ImageDataUnavailable,
-        match='site paris',
-    ):
+    with pytest.raises(errors.ImageDataUnavailable, match='site paris'):
         read(rennes, manifest)
 
 

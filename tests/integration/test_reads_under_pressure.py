@@ -4,9 +4,10 @@
 import pytest
 
 from glance_geo.store.download import ImageReader
+from tests.cloud.replicas import create_and_read, stored_chunks
 from tests.support import agents
 from tests.support.agents import wait
-from tests.support.small_stores import BIG, MB, SMALL, create, fetch
+from tests.support.small_stores import MB, SMALL, create, fetch
 
 authority = agents.authority  # fixtures
 sites = agents.sites
@@ -28,25 +29,23 @@ def start_read(site, image, manifest):
     ],
 )
 def test_p5_a_nearly_full_store_downloads_an_image_once(
-    sites, rng, cached, limit
+    make_cloud, rng, cached, limit
 ):
-    paris, rennes, _ = sites
+    cloud = make_cloud('paris', 'rennes', transfer_encoding='stored')
+    paris, rennes = cloud
     if cached:
-        fetch(rennes, SMALL, create(paris, SMALL, rng.randbytes(cached)))
-    data = rng.randbytes(24 * MB)
-    manifest = create(paris, BIG, data)
-    rennes.store.limit = limit
-    sent_before = paris.agent.block_server.sent
-    received, next_collection = bytearray(), 0
-    for piece in start_read(rennes, BIG, manifest):
-        received += piece
-        if len(received) > next_collection:
-            next_collection += 3 * MB
-            rennes.agent.chunks.collector.collect()
-            rennes.store.compact()
-    assert received == data
-    _, chunks, _ = paris.store.view([BIG], manifest).chunk_counts()
-    assert paris.agent.block_server.sent - sent_before <= 1.08 * chunks
+        create_and_read(cloud, paris, rng.randbytes(cached), rennes)
+    image = create_and_read(cloud, paris, data := rng.randbytes(24 * MB))
+    store = rennes.agent.transfers.writer.store
+    store.limit, sent_before = limit, paris.status().chunks_sent
+    read = cloud.background(rennes.images.download, image)
+    while not read.done():
+        cloud.sleep(0.25)  # The link carries 3 MB in this time.
+        rennes.agent_program.run(rennes.agent.chunks.collector.collect)
+        rennes.agent_program.run(store.compact)
+    assert read.result() == data
+    _, chunks, _ = stored_chunks(paris, image).chunk_counts()
+    assert paris.status().chunks_sent - sent_before <= 1.08 * chunks
 
 
 def test_a_replica_is_evicted_only_after_its_read(sites, rng):

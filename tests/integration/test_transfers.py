@@ -165,6 +165,19 @@ def test_p2_a_read_that_began_on_a_full_disk_is_stored_later(
     assert stored_chunks(rennes, image).manifest().size == len(DATA)
 
 
+def test_p8_blocks_are_not_stored_without_their_manifest(cloud, monkeypatch):
+    """Garbage collection would remove them before the reader needs them."""
+    _, rennes, _ = cloud
+    image = upload(cloud)
+    with monkeypatch.context() as patch:
+        fill_disk(rennes, patch)
+        cloud.background(rennes.images.download, image)
+        cloud.sleep(1)
+    cloud.wait_for(lambda: rennes.status().chunks_received > 100)
+    received = rennes.status().chunks_received
+    assert stored_chunks(rennes, image).chunk_counts()[0] >= received
+
+
 def test_p2_a_read_survives_a_change_of_dedup_scope(cloud):
     """The image becomes public, and its replica is evicted."""
     paris, rennes, _ = cloud

@@ -25,7 +25,7 @@ FIRST = blocks.number_of(blocks.FIRST_CHUNK_LIST, 0)
 MAX_CONNECTIONS, MAX_REQUESTS = 16, 52
 # No request counts as late or stalled before this many seconds.
 OVERDUE_SECONDS = 0.5
-TIMEOUT, POLL_SECONDS = 30, 0.25
+TIMEOUT, POLL_SECONDS, RTT = 30, 0.25, 0.05
 
 
 def chunks_of(numbers, image='image', count=2):
@@ -117,7 +117,7 @@ class Node:
                 delivered = set(sorted(delivered)[:1])
             lacking = request.names & peer.lacking
             self.schedule.record_response(
-                request, lacking, bool(delivered), self.now
+                request, lacking, bool(delivered), self.now, RTT
             )
             self.stored |= delivered
             self.schedule.record_chunks(request.download, delivered, True)

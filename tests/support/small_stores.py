@@ -8,7 +8,7 @@ from tests.support.agents import wait
 MB = 1_000_000
 
 
-BIG, SMALL, OTHER = (f'{n}1111111-2222-3333-4444-555555555555' for n in '123')
+SMALL = '21111111-2222-3333-4444-555555555555'
 
 
 def create(site, image, data, **properties):
