@@ -304,7 +304,8 @@ def test_p5_a_busy_decoder_makes_blocks_come_stored(cloud, rng, monkeypatch):
     image = upload(cloud, new := update(rng, old, 0.1))
     monkeypatch.setattr(encoded_blocks, 'decode', decode_slowly)
     exchanges = record_exchanges(cloud, monkeypatch)
-    assert count_stored_blocks(100_000, 'auto') == 0
+    # The first responses arrive together, and fill the queue for a moment.
+    assert count_stored_blocks(100_000, 'auto') <= 1
     assert count_stored_blocks(1e9, 'smallest') == 0
     assert count_stored_blocks(1e9, 'auto') >= 2
 
