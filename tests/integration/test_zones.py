@@ -37,7 +37,7 @@ def test_p7_image_data_reaches_only_sites_in_its_zones(cloud, zones):
 
 
 def test_p7_narrower_zones_stop_a_running_download(cloud, rng, monkeypatch):
-    """Nantes ignores the change. It gets only the blocks that are underway."""
+    """Nantes ignores the change. It gets only the blocks in flight."""
     paris, _, nantes = cloud
     cloud.environment.network.bytes_per_second = 500_000
     image = create_and_read(cloud, paris, rng.randbytes(12 * MB))
@@ -48,8 +48,8 @@ def test_p7_narrower_zones_stop_a_running_download(cloud, rng, monkeypatch):
     read = cloud.background(nantes.images.download, image)
     cloud.sleep(1)
     paris.images.update(image, geo_zones='eu-*')
-    underway = len(exchanges)
+    earlier = len(exchanges)
     cloud.wait_for(read.done)
     assert isinstance(read.exception(), RequestFailed)
-    assert exchanges[underway:] and not nantes.has(image)
-    assert not any(exchange.size for exchange in exchanges[underway:])
+    assert exchanges[earlier:] and not nantes.has(image)
+    assert not any(exchange.size for exchange in exchanges[earlier:])
