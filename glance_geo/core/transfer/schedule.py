@@ -361,7 +361,7 @@ class Schedule:
         if delivered:
             source.is_proven = True
             source.is_limited = not delivered >= request.names
-            if source.is_member:
+            if source.is_member and not source.is_limited:
                 request.download.swarm_delivered_at = now
             for demand in demands:
                 demand.causes = dict.fromkeys(demand.causes)
