@@ -40,7 +40,7 @@ from glance_geo.replication.transfer.throttle import Traffic
 
 LOG = logging.getLogger(__name__)
 
-_DECODER_QUEUE = 2
+_DECODER_QUEUE = 3
 _RETRY_SECONDS = 0.2
 # How long a request is repeated while its source is busy, encodes or relays.
 _BUSY_SECONDS, _ENCODER_SECONDS, _RELAY_SECONDS = 4.0, 60.0, 600.0
