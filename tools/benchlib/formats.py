@@ -66,6 +66,8 @@ _UNSHAPED = 'unshaped'
 _LOCAL_ROUNDS = 5
 _BURST_READERS, _BURST_ROUNDS = 8, 3
 _TIMEOUT_SECONDS = 600
+# An agent checks its store and contacts its peers after it has started.
+_STARTUP_SECONDS = 2
 _PARTS = 'local', 'first', 'update', 'cold', 'range'
 _RANGE_BYTES, _RANGES, _RANGES_AFTER_SECONDS = 64 * 1024, 9, 5
 _COLUMNS = {
@@ -246,6 +248,7 @@ class RemoteReads:
             cache = self._lab.directory / site / 'chunks' / 'encoded'
             shutil.rmtree(cache, ignore_errors=True)
             self._lab.start(site, 'agent')
+        time.sleep(_STARTUP_SECONDS)
 
     def first(self) -> Figures:
         """Download the image, which the origin has not encoded."""

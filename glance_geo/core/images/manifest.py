@@ -26,6 +26,7 @@ import itertools
 import struct
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import NamedTuple
 
 import blake3
 
@@ -53,8 +54,7 @@ def name_of(data: Data) -> bytes:
     return blake3.blake3(data).digest()
 
 
-@dataclasses.dataclass(frozen=True, slots=True)
-class Extent:
+class Extent(NamedTuple):
     """A contiguous range of an image: a chunk, or a run of zeros (a hole) if
     ``name`` is None.
     """

@@ -7,6 +7,7 @@ to send a request or to read a response.
 
 import asyncio
 import contextlib
+import functools
 import logging
 import socket
 import ssl
@@ -397,7 +398,7 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
             ),
             0 if is_throttled else len(part),
         )
-        piece = response.first if is_throttled else response.first[SLICE:]
+        piece = memoryview(response.first)[0 if is_throttled else SLICE :]
         while True:
             await self._write(response, piece)
             if response.is_complete:
@@ -406,14 +407,17 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
             watch.end()
             if response.is_live:
                 await self._pause(_LIVE_SECONDS)
-            piece = await self._work(
-                lambda: response.more(tuner.bytes if tuner else 0)
+            size = tuner.bytes if tuner else 0
+            piece = memoryview(
+                await self._work(functools.partial(response.more, size))
             )
             watch.resume()
         watch.end()
         self._finish()
 
-    async def _write(self, response: wsgi.WSGIResponse, piece: bytes) -> None:
+    async def _write(
+        self, response: wsgi.WSGIResponse, piece: memoryview
+    ) -> None:
         """Write a piece of the body in slices, within the bandwidth limit."""
         tuner = self._connection.send_buffer
         offset = 0
@@ -443,10 +447,11 @@ class _RequestHandler(httputil.HTTPMessageDelegate):
 
         :raises StreamClosedError: the connection closed first
         """
-        await asyncio.wait(
-            {written, self._connection.ended},
-            return_when=asyncio.FIRST_COMPLETED,
-        )
+        if not written.done():
+            await asyncio.wait(
+                {written, self._connection.ended},
+                return_when=asyncio.FIRST_COMPLETED,
+            )
         if self._connection.stream.closed():
             raise iostream.StreamClosedError
         self._connection.watch.record_progress(length)

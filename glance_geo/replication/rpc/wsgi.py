@@ -106,6 +106,9 @@ class WSGIResponse:
         self._pieces: Iterator[bytes] = iter(self._items)
         try:
             self.first = self.more()
+            # This saves a call in a worker thread for each block.
+            declared = self.headers.get('Content-Length')
+            self.is_complete |= declared == str(len(self.first))
         except BaseException:
             self.close()
             raise

@@ -53,7 +53,7 @@ _SEGMENT_SECONDS = 0.03
 # Blocks that are requested ahead of a reader. On a full store, they have to
 # fit into memory.
 _READ_AHEAD, _MIN_READ_AHEAD = 48, 4
-_READ_AHEAD_SEGMENTS = 4
+_READ_AHEAD_SEGMENTS, _PLAN_AT_ONCE = 4, 8
 # The read-ahead stops if its reader has not called for this long.
 _READER_SECONDS = 2.0
 _BLOCK_BYTES = blocks.CHUNKS * chunker.AVERAGE
@@ -379,20 +379,21 @@ class Fetcher:
                     segment, reading.start, reading.stop
                 )
             lacks_segment = False
-        limit = self._read_ahead_blocks(download)
-        for number in numbers[:limit]:
-            if number not in planned:
-                planned.add(number)
-                block = index.block(number)
-                wanted[number] = block.names_between(
-                    reading.start, reading.stop
-                )
+        # Looking up several blocks at a time saves queries.
+        is_due = not planned.issuperset(numbers[: _READ_AHEAD - _PLAN_AT_ONCE])
+        limit = self._read_ahead_blocks(download) if is_due else 0
+        for number in itertools.filterfalse(
+            planned.__contains__, numbers[:limit]
+        ):
+            planned.add(number)
+            block = index.block(number)
+            wanted[number] = block.names_between(reading.start, reading.stop)
         if missing := self._missing(caller, wanted):
             self._dispatcher.refresh(download)
             with self._dispatcher.changing():
                 for number, names in missing.items():
                     demand.wanted.setdefault(number, set()).update(names)
-        return lacks_segment and len(numbers) < limit
+        return lacks_segment and len(numbers) < _READ_AHEAD
 
     def _read_ahead_blocks(self, download: ImageDownload) -> int:
         if download.project is None:
@@ -433,10 +434,10 @@ class Fetcher:
         sink = caller.download.sink
         if not (names := set[bytes]().union(*wanted.values())):
             return {}
+        missing = sink.missing(names)
         # A reader must not wait for the writer's lock if it needs nothing.
-        if not (caller.is_pull or sink.missing(names)):
-            return {}
-        missing = sink.reuse(names)
+        if missing or caller.is_pull:
+            missing = sink.reuse(names, missing)
         held = sink.in_memory(missing)
         if held and caller.is_pull:
             raise sink.error

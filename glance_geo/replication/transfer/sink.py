@@ -228,12 +228,15 @@ class Sink:
             return set(names)
         return set(self._view().missing(names))
 
-    def reuse(self, names: Collection[bytes]) -> set[bytes]:
-        """Like ``missing``, but first add the chunks that need no download:
-        those that other images have, and those in memory. Stored
-        chunks are protected from garbage collection.
+    def reuse(
+        self, names: Collection[bytes], missing: set[bytes]
+    ) -> set[bytes]:
+        """Store the missing chunks that other images have or that are in
+        memory, and return the others. All named chunks that are stored are
+        protected from garbage collection.
+
+        :param missing: the result of ``missing`` for the names
         """
-        missing = self.missing(names)
         if self._project is not None and self._is_registered():
             try:
                 unknown = set(self._writer.unknown(self._project, names))

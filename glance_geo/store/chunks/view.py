@@ -15,6 +15,7 @@ import logging
 import operator
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
+from typing import cast
 
 from glance_geo import logs
 from glance_geo.core import errors
@@ -140,7 +141,10 @@ class LocalChunkView:
         :param locations: entries of the result of ``locate``
         """
         chunks = {
-            name: StoredChunk(location.codec, bytes(stored), location.raw)
+            # The views are only encoded in a message, so a copy is not needed.
+            name: StoredChunk(
+                location.codec, cast(bytes, stored), location.raw
+            )
             for name, location, stored in self._read_stored(locations)
             # Only its content tells whether a chunk must be hidden.
             if len(stored) == location.stored
