@@ -271,10 +271,15 @@ class BlockServer:
         if request.encoding is not EncodingMode.STORED:
             bases = self._bases(site, request)
             is_large = self._index(data).root.size >= MIN_IMAGE_BYTES
+            is_awaited = request.encoding is EncodingMode.SMALLEST
             found = self._encodings.find(
-                data, list(bases), block.number, is_complete and is_large
+                data,
+                list(bases),
+                block.number,
+                is_complete and is_large,
+                is_awaited,
             )
-            if found.is_pending and request.encoding is EncodingMode.SMALLEST:
+            if found.is_pending and is_awaited:
                 return replace(response, is_pending=True)
             mask = encoded_blocks.parse(found.data).mask if found.data else 0
             covered = {block.names[n] for n in blocks.positions_in(mask)}

@@ -31,6 +31,10 @@ _MAX_JOBS = 16
 # A job is not repeated for this long, whatever became of its blocks.
 _REMEMBERED_JOBS, _REPEAT_SECONDS = 256, 600.0
 
+# Without a base, encoding saves only a fifth. It starts after this time, so
+# that it takes no CPU time from a short download over a fast link.
+_DELAY_SECONDS = 10.0
+
 _JobKey = tuple[ImageData, frozenset[ImageData | None]]
 
 
@@ -48,12 +52,13 @@ class Found(NamedTuple):
 
 @dataclasses.dataclass
 class _Job:
-    """A queued or running job.
+    """A delayed, queued or running job.
 
     :ivar bases: the candidates that the encoder has not ruled out
     """
 
     bases: Sequence[ImageData | None]
+    is_queued: bool = False
 
 
 class Encodings:
@@ -72,6 +77,7 @@ class Encodings:
         self._bases = bases
         self._run_encoder = run_encoder
         self._incidents = logs.Incidents(LOG, runtime.clock.monotonic)
+        self._scheduler = runtime.scheduler
         self._queue = runtime.limit(1)
         self._lock = threading.Lock()
         self._jobs: dict[_JobKey, _Job] = {}
@@ -92,18 +98,20 @@ class Encodings:
         bases: Sequence[ImageData],
         number: int,
         may_encode: bool,
+        is_awaited: bool = False,
     ) -> Found:
         """Return a block that is encoded against one of some bases, or else
         against none.
 
         :param may_encode: start the encoder if no suitable block is cached
+        :param is_awaited: the caller's peer waits for the encoder
         """
         for base in bases:
             if (block := self._cache.get((data, base), number)) is not None:
                 return Found(base, block)
         block, job = self._cache.get((data, None), number), None
         if may_encode and (bases or block is None):
-            job = self._submit(data, [*bases, None])
+            job = self._submit(data, [*bases, None], not (bases or is_awaited))
         is_pending = job is not None and (block is None or any(job.bases))
         return Found(None, block or b'', is_pending)
 
@@ -125,18 +133,35 @@ class Encodings:
                 self._submit(data, bases)
 
     def _submit(
-        self, data: ImageData, candidates: Sequence[ImageData | None]
+        self,
+        data: ImageData,
+        candidates: Sequence[ImageData | None],
+        is_delayed: bool = False,
     ) -> _Job | None:
         """Start a job unless it has run recently; return it if unfinished."""
         key = data, frozenset(candidates)
         with self._lock:
-            if key in self._jobs or key in self._finished:
-                return self._jobs.get(key)
-            if len(self._jobs) >= _MAX_JOBS or not self._cache.budget():
-                return None
-            job = self._jobs[key] = _Job(candidates)
-        self._queue.spawn('encoder', functools.partial(self._run, key, job))
+            if (job := self._jobs.get(key)) is None:
+                if (
+                    key in self._finished
+                    or len(self._jobs) >= _MAX_JOBS
+                    or not self._cache.budget()
+                ):
+                    return None
+                job = self._jobs[key] = _Job(candidates)
+                start = functools.partial(self._enqueue, key, job)
+                self._scheduler.call_later(_DELAY_SECONDS, start)
+        if not is_delayed:
+            self._enqueue(key, job)
         return job
+
+    def _enqueue(self, key: _JobKey, job: _Job) -> None:
+        with self._lock:
+            was_queued, job.is_queued = job.is_queued, True
+        if not was_queued:
+            self._queue.spawn(
+                'encoder', functools.partial(self._run, key, job)
+            )
 
     def _run(self, key: _JobKey, job: _Job) -> None:
         try:
