@@ -13,6 +13,7 @@ Times are monotonic seconds, and are passed in. Nothing here is thread-safe.
 import collections
 import dataclasses
 import enum
+import functools
 import itertools
 import math
 from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
@@ -26,7 +27,7 @@ from glance_geo.core.transfer.priority import Priority
 _MIN_WINDOW, _MAX_WINDOW, _URGENT_CONNECTIONS = 2, 7, 2
 # The window grows while requests take fewer round trips than the first number,
 # and shrinks while they take more than the second.
-_FEW_ROUND_TRIPS, _MANY_ROUND_TRIPS = 4, 8
+_FEW_ROUND_TRIPS, _MANY_ROUND_TRIPS = 6, 12
 # The work of both nodes for a block, which counts as part of a round trip.
 _WORK_SECONDS = 0.01
 # Limits on the unfinished requests of a node. Each holds a thread and a block.
@@ -42,7 +43,7 @@ _LATE_FACTOR, _LATE_SECONDS = 3, 0.5
 # A range of at most this many chunks does not wait long for its whole block.
 _SMALL_RANGE_CHUNKS = 16
 _BACKOFF_SECONDS, _MAX_BACKOFF_SECONDS = 0.5, 60.0
-_POLL_SECONDS = 0.5
+_POLL_SECONDS = 1.0
 
 Names = set[bytes]
 
@@ -141,6 +142,8 @@ class Download:
     :ivar received: the blocks that this node announces to the swarm
     :ivar served_at: when its latest request started
     :ivar swarm_delivered_at: when a member of the swarm last sent it data
+    :ivar seconds: the moving average of the duration of its requests, in
+        which a fast source weighs more because it serves more of them
     """
 
     key: Hashable
@@ -149,6 +152,7 @@ class Download:
     received: set[int] = dataclasses.field(default_factory=set)
     served_at: float = -math.inf
     swarm_delivered_at: float = -math.inf
+    seconds: float = 0.0
 
     def set_sources(
         self, sources: Iterable[tuple[str, SourceRank | None, bool]]
@@ -279,9 +283,13 @@ class Schedule:
         request.is_open = False
         source, number = request.source, request.number
         if has_data and not request.is_urgent and blocks.is_data(number):
+            seconds = now - request.started_at
             self.links[source.node].record_success(
-                now - request.started_at, rtt, request.filled_window
+                seconds, rtt, request.filled_window
             )
+            request.download.seconds += (
+                seconds - request.download.seconds
+            ) / 4
         for demand in self.demands_of(request.download) if lacking else ():
             if number in demand.wanted:
                 by_node = demand.lacking.setdefault(number, {})
@@ -409,8 +417,9 @@ class Schedule:
                 for demand in self.demands_of(request.download)
             )
         count = len(self.requests)
-        while started := self._next_request(now) or self._next_poll(now):
-            self.requests.append(started)
+        for choose in (self._next_request, self._next_poll):
+            while started := choose(now):
+                self.requests.append(started)
         return self.requests[count:]
 
     def _next_request(self, now: float) -> Request | None:
@@ -457,32 +466,34 @@ class Schedule:
             and not request.is_cancelled
             and request.relays <= demand.relays
         ]
+        claims_on = _Claims(running, demand.download)
+        late_at = functools.partial(self._late_at, demand, may_repeat, now)
         for number, wanted in list(demand.wanted.items()):
-            claims = [r for r in running if not r.names.isdisjoint(wanted)]
             sources = choice.sources_for(number)
-            if not sources and not claims and self._give_up(demand, number):
-                return None
+            if not (sources or claims_on(number, wanted)):
+                if self._give_up(demand, number):
+                    return None
             for source in sources:
                 if source.node not in is_free:
                     is_free[source.node] = self._is_free(source, demand, False)
-                late_at = (
-                    now - self._late_after(source) if may_repeat else None
-                )
+                if not is_free[source.node]:
+                    continue
                 # A swarm that delivers faster than this source is not late.
                 is_swarm_fast = (
                     now - demand.download.swarm_delivered_at
                     < self.links[source.node].seconds
                 )
-                if not is_free[source.node] or choice.defers_to_swarm(
-                    source, number, None if is_swarm_fast else late_at
+                if choice.defers_to_swarm(
+                    source, number, None if is_swarm_fast else late_at(source)
                 ):
                     continue
+                claims = claims_on(number, wanted)
                 names = demand.obtainable(number, source).difference(
                     *(
                         claim.names
                         for claim in claims
                         if not self._is_overdue(
-                            claim, demand, source, late_at, now
+                            claim, demand, source, late_at(source), now
                         )
                     )
                 )
@@ -567,9 +578,18 @@ class Schedule:
         )
         return request.is_open and now - request.active_at > limit
 
-    def _late_after(self, source: Source) -> float:
-        """Return how long to wait for others before asking this source."""
-        return _LATE_SECONDS + _LATE_FACTOR * self.links[source.node].seconds
+    def _late_at(
+        self, demand: Demand, may_repeat: bool, now: float, source: Source
+    ) -> float | None:
+        """Return the time before which others must have been asked for a block
+        so that this source is asked too, or None for never.
+        """
+        seconds = max(self.links[source.node].seconds, demand.download.seconds)
+        return (
+            now - _LATE_SECONDS - _LATE_FACTOR * seconds
+            if may_repeat
+            else None
+        )
 
     def _is_overdue(
         self,
@@ -640,6 +660,29 @@ class Schedule:
                     now,
                 )
         return None
+
+
+class _Claims:
+    """Finds the running requests that cover some chunks of a download."""
+
+    def __init__(self, running: Sequence[Request], download: Download):
+        self._running = running
+        self._names = set[bytes]().union(*(r.names for r in running))
+        self._by_block: dict[int, list[Request]] = collections.defaultdict(
+            list
+        )
+        for request in running:
+            if request.download is download and request.names:
+                self._by_block[request.number].append(request)
+
+    def __call__(self, number: int, names: Names) -> list[Request]:
+        # Only repeated chunks are claimed by a request for another block.
+        own = self._by_block[number]
+        is_local = self._names.isdisjoint(
+            names.difference(*(r.names for r in own))
+        )
+        requests = own if is_local else self._running
+        return [r for r in requests if not r.names.isdisjoint(names)]
 
 
 class _SourceChoice:

@@ -83,10 +83,15 @@ class Dispatcher:
         self._downloads: dict[DownloadKey, ImageDownload] = {}
 
     @contextlib.contextmanager
-    def changing(self) -> Iterator[Schedule]:
-        """Lock the schedule, and then start the requests that are due."""
+    def changing(self, may_start: bool = True) -> Iterator[Schedule]:
+        """Lock the schedule, and then start the requests that are due.
+
+        :param may_start: False if the change makes no request possible
+        """
         with self._lock:
             yield self._schedule
+            if not may_start:
+                return
             for request in self._schedule.start_requests(
                 self._clock.monotonic()
             ):
@@ -191,7 +196,9 @@ class Dispatcher:
 
         def on_response(response: BlockResponse, lacking: set[bytes]) -> None:
             now = self._clock.monotonic()
-            with self.changing() as schedule:
+            has_data = bool(response.chunks or response.encoded)
+            # A request without data is finished at once, and starts the next.
+            with self.changing(has_data) as schedule:
                 schedule.record_swarm(
                     request,
                     response.announced,
@@ -199,7 +206,6 @@ class Dispatcher:
                     response.members,
                     now,
                 )
-                has_data = bool(response.chunks or response.encoded)
                 schedule.record_response(
                     request, lacking, has_data, now, source.peer.rtt or 0.0
                 )

@@ -354,7 +354,7 @@ class Fetcher:
         )
         if reading is None:
             return False
-        with self._dispatcher.changing() as schedule:
+        with self._dispatcher.changing(may_start=False) as schedule:
             demand, planned = download.read_ahead.get(
                 reading.reader, (None, set())
             )
