@@ -24,12 +24,12 @@ from glance_geo.core.transfer.priority import Priority
 
 # The requests that fill the link to one node, and the further connections for
 # requests whose latency matters.
-_MIN_WINDOW, _MAX_WINDOW, _URGENT_CONNECTIONS = 2, 7, 2
+_MIN_WINDOW, _MAX_WINDOW, _URGENT_CONNECTIONS = 2, 10, 2
 # The window grows while requests take fewer round trips than the first number,
 # and shrinks while they take more than the second.
-_FEW_ROUND_TRIPS, _MANY_ROUND_TRIPS = 6, 12
+_FEW_ROUND_TRIPS, _MANY_ROUND_TRIPS = 8, 16
 # The work of both nodes for a block, which counts as part of a round trip.
-_WORK_SECONDS = 0.01
+_WORK_SECONDS = 0.002
 # Limits on the unfinished requests of a node. Each holds a thread and a block.
 _MAX_REQUESTS = {Priority.BOOT: 52, Priority.READ: 44}
 _MAX_BACKGROUND_REQUESTS = 32
