@@ -483,8 +483,11 @@ class Schedule:
                     now - demand.download.swarm_delivered_at
                     < self.links[source.node].seconds
                 )
+                # A referred block has to cross two links.
                 if choice.defers_to_swarm(
-                    source, number, None if is_swarm_fast else late_at(source)
+                    source,
+                    number,
+                    None if is_swarm_fast else late_at(source, 2),
                 ):
                     continue
                 claims = claims_on(number, wanted)
@@ -579,14 +582,19 @@ class Schedule:
         return request.is_open and now - request.active_at > limit
 
     def _late_at(
-        self, demand: Demand, may_repeat: bool, now: float, source: Source
+        self,
+        demand: Demand,
+        may_repeat: bool,
+        now: float,
+        source: Source,
+        hops: int = 1,
     ) -> float | None:
         """Return the time before which others must have been asked for a block
         so that this source is asked too, or None for never.
         """
         seconds = max(self.links[source.node].seconds, demand.download.seconds)
         return (
-            now - _LATE_SECONDS - _LATE_FACTOR * seconds
+            now - _LATE_SECONDS - hops * _LATE_FACTOR * seconds
             if may_repeat
             else None
         )
@@ -632,7 +640,9 @@ class Schedule:
                     claim.source.back_off(now)
 
     def _next_poll(self, now: float) -> Request | None:
-        """Ask a member for its blocks, if a wanted block is in the swarm."""
+        """Ask a member for its blocks, if a wanted block is in the swarm but
+        no member has announced it.
+        """
         if len(self.requests) >= _MAX_BACKGROUND_REQUESTS:
             return None
         for demand in self.demands:
@@ -648,7 +658,10 @@ class Schedule:
                 )
             ]
             referred = (n for s in sources for n in s.referred) if due else ()
-            if first := min(demand.wanted.keys() & referred, default=0):
+            unseen = (demand.wanted.keys() & referred).difference(
+                *(s.blocks or () for s in sources if not s.failures)
+            )
+            if first := min(unseen, default=0):
                 due[0].poll_at = now + _POLL_SECONDS
                 return Request(
                     demand.download,
