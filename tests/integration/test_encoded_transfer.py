@@ -300,7 +300,7 @@ def test_p5_a_busy_decoder_makes_blocks_come_stored(cloud, rng, monkeypatch):
         return sum(len(e.response.chunks) > 16 for e in exchanges)
 
     _, rennes, _ = cloud
-    upload(cloud, old := disk(rng, 24 << 20), rennes)
+    upload(cloud, old := disk(rng, 40 << 20), rennes)
     image = upload(cloud, new := update(rng, old, 0.1))
     monkeypatch.setattr(encoded_blocks, 'decode', decode_slowly)
     exchanges = record_exchanges(cloud, monkeypatch)

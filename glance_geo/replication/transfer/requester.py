@@ -4,7 +4,7 @@
 No data is used before it matches a hash that the image's record or a verified
 part of its manifest lists.
 
-The node has one decoder. While its queue is short, requests accept the encoded
+While few blocks wait for the node's two decoders, requests accept the encoded
 form of a block. A slow link therefore carries encoded blocks, and a fast link
 mostly stored ones, although no speed is measured (backpressure).
 """
@@ -40,7 +40,9 @@ from glance_geo.replication.transfer.throttle import Traffic
 
 LOG = logging.getLogger(__name__)
 
-_DECODER_QUEUE = 3
+# Deflating qcow2 clusters again is slower than a link of 20 Mbit/s on one
+# core. The queue must outlast a stored block, or the decoders would run dry.
+_DECODERS, _DECODER_QUEUE = 2, 4
 _RETRY_SECONDS = 0.2
 # How long a request is repeated while its source is busy, encodes or relays.
 _BUSY_SECONDS, _ENCODER_SECONDS, _RELAY_SECONDS = 4.0, 60.0, 600.0
@@ -113,7 +115,7 @@ class BlockRequester:
         self._limiter, self._tracker = traffic.incoming, traffic.tracker
         self._bases = bases
         self._cache = cache
-        self._decoder = runtime.limit(1)
+        self._decoder = runtime.limit(_DECODERS)
 
     def fetch(
         self,
