@@ -182,7 +182,7 @@ class PauseRequest(Message, frozen=True):
     """Pauses the transfers of an image or with a site.
 
     :ivar name: the image ID or site name; '' means all sites
-    :ivar names: the IDs by which chunk requests refer to the image
+    :ivar names: the IDs by which block requests refer to the image
     """
 
     kind: Literal['site', 'image']

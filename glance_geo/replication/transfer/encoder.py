@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Encodes all blocks of one image, against the best of some possible bases.
 
-This takes about 30 CPU seconds for each GB, so the agent runs it in a child
+This takes a CPU minute or more for each GB, so the agent runs it in a child
 process at the lowest priority. It only reads the chunk store.
 """
 

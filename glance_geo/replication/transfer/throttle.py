@@ -32,7 +32,7 @@ from glance_geo.replication.transfer.stats import TransferTracker
 STATE_KEY = 'paused'
 """The key of the pauses in the local state. The value maps ``site`` or
 ``image`` to a name, and the name to ``since`` (microseconds since 1970) and
-``names`` (for an image, the IDs by which chunk requests refer to it)."""
+``names`` (for an image, the IDs by which block requests refer to it)."""
 ALL = ''
 """The site name that stands for all sites."""
 NODE = ''
@@ -119,7 +119,7 @@ class Pauses:
         :param kind: ``site`` or ``image``
         :param name: identifies the site or image; an empty site name means all
             sites
-        :param names: for an image, the IDs by which chunk requests refer to it
+        :param names: for an image, the IDs by which block requests refer to it
         """
         entry = {'since': self._clock.time_us(), 'names': list(names)}
         self._change(
@@ -468,7 +468,7 @@ class Traffic:
 
         :param request: ``kind`` is ``site`` or ``image``, and ``name``
             identifies it (an empty site name means all sites). For an image,
-            ``names`` lists the IDs by which chunk requests refer to it.
+            ``names`` lists the IDs by which block requests refer to it.
         :returns: the paused transfers, bandwidth limits and traffic counters
         """
         self.pauses.pause(request.kind, request.name, request.names)
