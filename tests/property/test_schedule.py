@@ -205,8 +205,9 @@ def test_p6_a_running_download_shares_the_link_with_a_new_one(priority):
     node = Node(paris=Peer())
     large = node.demand(chunks_of(range(200)), priority)
     node.run(0.5)
+    before = len(large.wanted)
     node.run(until=node.demand(chunks_of(range(8), 'new'), priority, 'new'))
-    assert len(large.wanted) > 100
+    assert before - len(large.wanted) <= 8 + MAX_CONNECTIONS
 
 
 @pytest.mark.parametrize('seconds', [0.1, 5])

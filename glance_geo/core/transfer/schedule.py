@@ -140,7 +140,7 @@ class Download:
     :ivar scope: downloads with the same scope can use each other's chunks
     :ivar sources: by node name, nearest first
     :ivar received: the blocks that this node announces to the swarm
-    :ivar served_at: when its latest request started
+    :ivar turn: the position of its latest request among all requests
     :ivar swarm_delivered_at: when a member of the swarm last sent it data
     :ivar seconds: the moving average of the duration of its requests, in
         which a fast source weighs more because it serves more of them
@@ -150,7 +150,7 @@ class Download:
     scope: Hashable
     sources: dict[str, Source] = dataclasses.field(default_factory=dict)
     received: set[int] = dataclasses.field(default_factory=set)
-    served_at: float = -math.inf
+    turn: int = 0
     swarm_delivered_at: float = -math.inf
     seconds: float = 0.0
 
@@ -259,6 +259,7 @@ class Schedule:
         self.demands: list[Demand] = []
         self.requests: list[Request] = []
         self.links: dict[str, Link] = collections.defaultdict(Link)
+        self._turns = itertools.count(1)
 
     # -- events -----------------------------------------------------------
     def end(self, demand: Demand) -> None:
@@ -429,7 +430,7 @@ class Schedule:
             key=lambda d: (
                 d.priority,
                 not d.is_urgent,
-                d.download.served_at,
+                d.download.turn,
                 not d.awaited,
             ),
         )
@@ -524,7 +525,7 @@ class Schedule:
         now: float,
     ) -> Request:
         demand = choice.demand
-        demand.download.served_at = now
+        demand.download.turn = next(self._turns)
         return Request(
             demand.download,
             source,
