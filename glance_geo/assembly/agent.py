@@ -181,7 +181,6 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
     from glance_geo.assembly import encoder, ipfs, site_local_stores
     from glance_geo.replication.agent import Agent
     from glance_geo.replication.runtime.runtime import Runtime
-    from glance_geo.store.chunks.chunkstore import ChunkStore
 
     registration.register(conf)
     options.check_site(conf)
@@ -189,6 +188,8 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
     if warning := check_record_keys(conf):
         LOG.warning('%s', warning)
     chunks = local_chunks(conf)
+    # A node without a chunk store has no cache, and so runs no encoder.
+    child = encoder.ChildEncoder(os.path.dirname(chunks.cache_directory or ''))
     agent = Agent(
         Runtime.system(),
         settings,
@@ -206,9 +207,8 @@ def assemble(conf: cfg.ConfigOpts, node_credentials: Credentials) -> Agent:
         discovers=True,
         nodes=_nodes(conf),
         keys=node_credentials,
-        run_encoder=functools.partial(encoder.run_in_child, str(chunks.path))
-        if isinstance(chunks, ChunkStore)
-        else None,
+        run_encoder=child,
+        stop_encoder=child.stop,
     )
 
     return agent

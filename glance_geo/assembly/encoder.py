@@ -11,7 +11,7 @@ import os
 import subprocess
 import sys
 import threading
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from pathlib import Path
 
 import msgpack
@@ -24,15 +24,52 @@ from glance_geo.store.chunks.chunkstore import ChunkStore
 _READ_BYTES = 1 << 16
 _NICENESS = 19
 
+Child = subprocess.Popen[bytes]
+
+
+class ChildEncoder:
+    """Runs one job at a time on the chunk store in a directory."""
+
+    def __init__(self, directory: str):
+        self._directory = directory
+        self._lock = threading.Lock()
+        self._child: Child | None = None
+        self._is_stopped = False
+
+    def __call__(
+        self, job: encoder.Job
+    ) -> Generator[encoder.Output, None, None]:
+        """See ``encoder.Runner``."""
+        return run_in_child(self._directory, job, self._on_start)
+
+    def stop(self) -> None:
+        """Kill the running child, and any later one, so that none of them
+        uses the store after the agent has stopped.
+        """
+        with self._lock:
+            self._is_stopped, child = True, self._child
+        if child is not None:
+            child.kill()
+            child.wait()
+
+    def _on_start(self, child: Child) -> None:
+        with self._lock:
+            self._child = child
+            if self._is_stopped:
+                child.kill()
+
 
 def run_in_child(
-    directory: str, job: encoder.Job
+    directory: str,
+    job: encoder.Job,
+    on_start: Callable[[Child], None] = lambda child: None,
 ) -> Generator[encoder.Output, None, None]:
     """Run a job on the chunk store in a directory; see ``encoder.Runner``."""
     command = [sys.executable, '-P', '-m', __name__, directory]
     pipe = subprocess.PIPE
     try:
         with subprocess.Popen(command, 0, stdin=pipe, stdout=pipe) as child:
+            on_start(child)
             assert child.stdin is not None
             with contextlib.closing(child.stdin):
                 child.stdin.write(msgspec.msgpack.encode(job))

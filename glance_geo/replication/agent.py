@@ -83,6 +83,7 @@ class Agent:
     :param nodes: the site's node registry; None for a single-node site
     :param keys: signs this site's attestations; None disables them
     :param run_encoder: runs an encoding job; by default in a thread
+    :param stop_encoder: aborts that job at shutdown
     """
 
     def __init__(
@@ -101,12 +102,14 @@ class Agent:
         nodes: SiteNodes | None = None,
         keys: SigningKeys | None = None,
         run_encoder: encoder.Runner | None = None,
+        stop_encoder: Callable[[], None] = lambda: None,
     ):
         self.runtime = runtime
         self.site = site = settings.site
         self.node = settings.node
         intervals = settings.intervals
         self._store = store
+        self._stop_encoder = stop_encoder
         self._intervals = intervals
         self._started_at = runtime.clock.monotonic()
         self.sync_service = MetadataSyncService(
@@ -416,6 +419,7 @@ class Agent:
         self.sync_service.stop()
         self.storage.stop()
         self.transfers.close()
+        self._stop_encoder()
         self.peer_table.close()
         self.contacts.stop()
         self.runtime.stop(0)

@@ -68,7 +68,7 @@ def _complete(future, work):
     return future
 
 
-def _encode_inline(directory, job):
+def _encode_inline(directory, job, on_start=None):
     """Run the encoder at about its real speed, without a child process."""
     with contextlib.closing(ChunkStore(directory)) as store:
         for output in run_encoder(store, job):

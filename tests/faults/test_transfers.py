@@ -34,7 +34,7 @@ both_forms = pytest.mark.parametrize(
 def encode_in_threads(monkeypatch):
     """The encoder's own process would starve on a busy machine."""
 
-    def run(directory, job):
+    def run(directory, job, on_start):
         with contextlib.closing(ChunkStore(directory)) as store:
             yield from encoder.run(store, job)
 

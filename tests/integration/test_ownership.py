@@ -67,6 +67,7 @@ def test_only_the_ownership_module_creates_files():
         and path.name != 'ownership.py'
     ]
     allowed = (
+        'assembly/encoder.py',  # a setting in /proc
         'assembly/scratch_database.py',  # a temporary directory
         'conf/location_keys.py',  # keeps the owner of the replaced file
         'disk/sqlite.py',  # the file is created beforehand

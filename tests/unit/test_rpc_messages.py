@@ -11,12 +11,12 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.rpc import framing, local_messages, messages
 
 NAME = bytes(32)
-CHUNKS = {'image': 'i', 'manifest': NAME, 'names': [NAME]}
+BLOCK = {'image': 'i', 'manifest': NAME, 'number': 0}
 
 
 def decode(document):
     return messages.decode(
-        framing.pack(document), messages.ChunksRequest, 'the request'
+        framing.pack(document), messages.BlockRequest, 'the request'
     )
 
 
@@ -27,14 +27,14 @@ def decode(document):
         ({'image': 'x' * 65}, 'image'),
         ({'manifest': b'short'}, 'manifest'),
         ({'manifest': 'A' * 43 + '='}, 'manifest'),  # 32 bytes as base64
-        ({'names': [NAME, None]}, r'names\[1\]'),
-        ({'names': [NAME] * 5000}, 'names'),
-        ({'level': True}, 'level'),
+        ({'bases': [['i', NAME], None]}, r'bases\[1\]'),
+        ({'bases': [['i', NAME]] * 17}, 'bases'),
+        ({'number': True}, 'number'),
     ],
 )
 def test_p7_an_error_names_the_malformed_field(change, field):
     with pytest.raises(errors.PeerMisbehaved, match=f'malformed.*{field}'):
-        decode({**CHUNKS, **change})
+        decode({**BLOCK, **change})
 
 
 def test_p7_an_error_does_not_repeat_control_characters():
@@ -57,7 +57,7 @@ def test_p7_unchecked_fields_are_bounded(value):
 
 
 def test_unknown_fields_are_ignored():
-    assert decode({**CHUNKS, 'later': [1, {2: 3}]}) == decode(CHUNKS)
+    assert decode({**BLOCK, 'later': [1, {2: 3}]}) == decode(BLOCK)
 
 
 def test_p6_default_values_are_not_sent():

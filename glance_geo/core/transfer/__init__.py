@@ -7,6 +7,7 @@ The modules perform no I/O, and callers pass in the current time.
 - ``schedule``: which block to request from which source next
 - ``swarm``: a sender's record of which node has received which block
 - ``encoded_blocks``: compresses a block, as a delta if there is a base
+- ``silence``: for how long a source has sent nothing
 - ``token_bucket``: sharing bandwidth limits between transfers
 - ``rates``: bandwidth limits that depend on the time of day
 - ``priority``: the priority classes of transfers

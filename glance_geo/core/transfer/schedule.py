@@ -484,11 +484,8 @@ class Schedule:
                     now - demand.download.swarm_delivered_at
                     < self.links[source.node].seconds
                 )
-                # A referred block has to cross two links.
                 if choice.defers_to_swarm(
-                    source,
-                    number,
-                    None if is_swarm_fast else late_at(source, 2),
+                    source, number, None if is_swarm_fast else late_at(source)
                 ):
                     continue
                 claims = claims_on(number, wanted)
@@ -583,19 +580,14 @@ class Schedule:
         return request.is_open and now - request.active_at > limit
 
     def _late_at(
-        self,
-        demand: Demand,
-        may_repeat: bool,
-        now: float,
-        source: Source,
-        hops: int = 1,
+        self, demand: Demand, may_repeat: bool, now: float, source: Source
     ) -> float | None:
         """Return the time before which others must have been asked for a block
         so that this source is asked too, or None for never.
         """
         seconds = max(self.links[source.node].seconds, demand.download.seconds)
         return (
-            now - _LATE_SECONDS - hops * _LATE_FACTOR * seconds
+            now - _LATE_SECONDS - _LATE_FACTOR * seconds
             if may_repeat
             else None
         )

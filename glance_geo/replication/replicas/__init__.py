@@ -6,7 +6,9 @@
   ``fetch_queue`` runs its background fetches
 - ``chunk_backend`` manages replicas in the chunk store, ``ipfs_backend`` those
   in IPFS, and ``glance_backend`` those in Glance's site-local stores
-- ``sources`` selects the nodes to download from
+- ``sources`` selects the nodes to download from, and ``stalls`` tells when all
+  of them are silent
+- ``updates`` starts the encoder after an upload
 - ``eviction`` checks for space and evicts replicas; ``release`` and
   ``maintenance`` free the space of unneeded data
 - ``trash`` measures the trash, and detects mass deletions

@@ -107,8 +107,9 @@ class WSGIResponse:
         try:
             self.first = self.more()
             # This saves a call in a worker thread for each block.
-            declared = self.headers.get('Content-Length')
-            self.is_complete |= declared == str(len(self.first))
+            _, headers = self._status_and_headers or ('', [])
+            length = 'Content-Length', str(len(self.first))
+            self.is_complete |= length in headers
         except BaseException:
             self.close()
             raise

@@ -17,6 +17,7 @@ from glance_geo.core import errors
 from glance_geo.core.images.manifest import NAME_BYTES, name_of
 from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.transfer.blocks import ImageData
+from glance_geo.disk import ownership
 
 # The cache takes at most this fraction of the space that is free for replicas.
 _FREE_SPACE_FRACTION = 0.25
@@ -94,9 +95,10 @@ class BlockCache:
             self._shrink(budget - size)
             self._sizes[name] = size
             try:
-                path.parent.mkdir(0o700, parents=True, exist_ok=True)
+                ownership.make_directory(path.parent, 0o700)
                 temporary = path.with_suffix('.new')
-                temporary.write_bytes(name_of(data) + data)
+                with open(temporary, 'wb', opener=ownership.opener) as file:
+                    file.write(name_of(data) + data)
                 temporary.replace(path)
             except OSError:
                 return False

@@ -168,6 +168,8 @@ class Encodings:
             if not self._is_stopped:
                 self._encode(key[0], job)
         except errors.GeoError as error:
+            if self._is_stopped:
+                return  # The shutdown has killed the encoder.
             self._incidents.failed(
                 f'Encoding image {key[0].image} for other sites',
                 error,

@@ -11,7 +11,8 @@ chunks are shared: one project, or all projects.
 - On disk: ``directory``, ``packs``, ``database``, ``schema``, ``index``,
   ``references``
 - Writing: ``session``; ``open_packs`` lets small images share a pack
-- Reading: ``view``; ``damaged`` quarantines unreadable chunks
+- Reading: ``view``; ``damaged`` quarantines unreadable chunks;
+  ``decoded_blocks`` shares the decoding among concurrent readers
 - Garbage collection: ``gc``, ``mark``, ``marks``, ``sweep``; ``compact``
   rewrites packs to free space
 - Concurrency: ``locks`` serializes maintenance; ``epochs`` and ``readers``

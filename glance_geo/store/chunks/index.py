@@ -295,12 +295,13 @@ class ChunkIndex(IndexDatabase):
                 [epoch, domain, *names],
             )
             shared = {name for name, _, _ in rows} - in_domain
-            connection.execute(
-                'INSERT INTO chunks SELECT name, ?, pack, offset, stored, '
-                f'raw, codec, ? FROM chunks WHERE scope = {SHARED} AND name '
-                f'IN ({_placeholders(list(shared))})',
-                [domain, epoch, *shared],
-            )
+            if shared:
+                connection.execute(
+                    'INSERT INTO chunks SELECT name, ?, pack, offset, stored, '
+                    f'raw, codec, ? FROM chunks WHERE scope = {SHARED} '
+                    f'AND name IN ({_placeholders(list(shared))})',
+                    [domain, epoch, *shared],
+                )
             return in_domain | shared
 
     def copy_to_domain(
