@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from glance_geo.assembly.encoder import run_in_child
+from glance_geo.assembly.encoder import ChildEncoder, run_in_child
 from glance_geo.core import errors
 from glance_geo.core.transfer.blocks import ImageData
 from glance_geo.replication.transfer import encoder
@@ -71,6 +71,14 @@ def test_a_killed_child_is_reported(job, run, children):
     children[0].kill()
     with pytest.raises(errors.GeoError, match='exited with status -9'):
         list(outputs)
+
+
+def test_a_stopped_agent_leaves_no_child(tmp_path, job, children):
+    runner = ChildEncoder(str(tmp_path / 'chunks'))
+    runner.stop()
+    with pytest.raises(errors.GeoError):
+        list(runner(job))
+    assert children[0].returncode == -9
 
 
 def test_the_error_of_a_job_reaches_the_agent(run):

@@ -107,9 +107,9 @@ class WSGIResponse:
         try:
             self.first = self.more()
             # This saves a call in a worker thread for each block.
-            _, headers = self._status_and_headers or ('', [])
-            length = 'Content-Length', str(len(self.first))
-            self.is_complete |= length in headers
+            if self._status_and_headers is not None:
+                length = 'Content-Length', str(len(self.first))
+                self.is_complete |= length in self._status_and_headers[1]
         except BaseException:
             self.close()
             raise
