@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What peers say about a swarm is validated and bounded (P7)."""
+"""The swarm lists in a peer's response are validated and bounded (P7)."""
 
 import pytest
 

@@ -59,7 +59,7 @@ class SourceRank(enum.IntEnum):
 
 @dataclasses.dataclass
 class Link:
-    """What the requests to one node have shown, for all images.
+    """The flow control state for one source node, shared by all images.
 
     :ivar window: the number of concurrent requests
     :ivar seconds: the duration of a recent slow request

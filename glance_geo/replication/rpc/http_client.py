@@ -97,6 +97,7 @@ class Exchange(io.RawIOBase):
         self._allowance = TimeAllowance(self._pace.fixed_timeout(timeout))
         self.response.begin()
         if self.response.status < http.HTTPStatus.OK:
+            # The final response may still follow, so prevent any reuse.
             self.response.will_close = True
             raise ConnectionError('the server sent an interim response')
         self.rtt = time.monotonic() - sent_at
