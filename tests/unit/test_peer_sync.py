@@ -98,6 +98,20 @@ def test_p3_peer_that_notifies_overtakes_hung_peers(exchanges, simulation):
     assert site in exchanges.completed
 
 
+@pytest.mark.parametrize('is_known', [True, False])
+def test_p3_notification_during_an_exchange_causes_another_pull(
+    exchanges, simulation, is_known
+):
+    sync = exchanges.syncs[RESPONSIVE[0]]  # not a gossip peer
+    sync.peer.reachable = is_known or None
+    exchanges.hang(HANGING)
+    for _ in range(2):
+        sync.on_notification(None)
+        simulation.run(0.005)
+    simulation.run(1)
+    assert exchanges.completed.count(RESPONSIVE[0]) == 2
+
+
 @pytest.mark.parametrize('is_gossip_peer', [True, False])
 def test_a_scanning_peer_is_reachable_and_its_pull_is_retried(
     runtime, simulation, monkeypatch, is_gossip_peer

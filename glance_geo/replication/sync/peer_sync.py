@@ -445,9 +445,10 @@ class PeerSync:
 
         :param news: version vector of the announced writes, or None if unknown
         """
-        if self.peer.reachable and not self.peer.is_doubtful:
-            self.task.run_under(self._context.responsive_limit)
+        # In this order, so that an exchange that is ending sees the pull.
         self.pull_soon(news)
+        if not self.peer.is_unresponsive:
+            self.task.run_under(self._context.responsive_limit)
 
     def notify_soon(self) -> None:
         """Schedule a notification to the peer about new local writes."""
@@ -650,11 +651,9 @@ class PeerSync:
                 return self._rest()
         succeeded = self.attempt()
         # A peer that is rarely contacted may have failed unnoticed.
-        self.task.run_under(
-            self._context.responsive_limit
-            if succeeded and self.peer.is_gossip_peer
-            else self._context.doubtful_limit
-        )
+        self.task.run_under(self._context.doubtful_limit)
+        if succeeded and (self.peer.is_gossip_peer or self._pull_due):
+            self.task.run_under(self._context.responsive_limit)
         error, is_doubtful = self.peer.error, self.peer.is_doubtful
         if error and self.peer.is_gossip_peer and not is_doubtful:
             self.task.errors['pull'] = error
@@ -662,13 +661,13 @@ class PeerSync:
             self.task.errors.pop('pull', None)
         if not succeeded or self._clock.monotonic() >= self._due:
             self._due = self._clock.monotonic() + self._interval
+        if succeeded:
+            return self._rest()
         if not (self.peer.is_gossip_peer or is_doubtful or self._awaits_scan):
             # The peer pulls on its own schedule, and sends notifications of
             # its changes.
             self._pull_due = self._notify_due = self.peer.probe_due = False
             return None
-        if succeeded:
-            return self._rest()
         # Avoid a tight retry loop, but notice a recovered peer quickly.
         self.task.clear_wakeups()
         return min(self._interval, _DOWN_SECONDS)
