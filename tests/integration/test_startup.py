@@ -288,13 +288,18 @@ def test_a_signal_is_handled_at_the_worst_moment(site, program):
     process = subprocess.Popen(python(program, '--config-file', site.conf))
     try:
         servers.until(lambda: agent.runs() or process.poll() is not None, 120)
-        for _ in range(3000):
-            process.send_signal(signal.SIGHUP)
-        assert agent.call('/status', {})['site'] == 'paris'
         process.terminate()
         assert process.wait(120) == 0
     finally:
         process.kill()
+
+
+def test_the_agent_survives_a_burst_of_reloads(cloud):
+    (paris,) = cloud
+    paris.spawn()
+    for _ in range(3000):
+        os.kill(paris.process.pid, signal.SIGHUP)
+    assert paris.status().site == 'paris'
 
 
 def test_p6_rates_are_reloaded_and_a_pause_survives_a_restart(cloud):
