@@ -12,9 +12,11 @@ import enum
 from collections.abc import Container, Sequence
 from typing import NamedTuple
 
+from glance_geo.core.images import chunker
 from glance_geo.core.images.qcow2 import Span
 
 CHUNKS = 64
+AVERAGE_BYTES = CHUNKS * chunker.AVERAGE
 ROOT_LIST, SEGMENT_LIST, FIRST_CHUNK_LIST = range(3)
 """The numbers of the lists. Segment n has ``FIRST_CHUNK_LIST + n``."""
 MAX_ROOT_BYTES = 8 * 1024 * 1024

@@ -7,6 +7,10 @@ background work. A chunk that is being requested is not requested again,
 unless that request is overdue. A demand fails when every source has failed or
 lacks one of its chunks. See decision 0021.
 
+A request accepts the encoded form of a block only if it gets a slot in the
+decoders' queue (backpressure). A slow link therefore carries encoded blocks,
+and a fast link mostly stored ones.
+
 Times are monotonic seconds, and are passed in. Nothing here is thread-safe.
 """
 
@@ -35,6 +39,11 @@ _MAX_REQUESTS = {Priority.BOOT: 52, Priority.READ: 44}
 _MAX_BACKGROUND_REQUESTS = 32
 _MAX_REQUESTS_PER_SOURCE = 16
 _MIN_RESPONSE_BYTES = 64 * 1024
+# The decoders' queue must outlast a stored block, and a longer one only delays
+# readers. It gains a slot for each such time that a block spends on the link.
+_MIN_SLOTS, _SLOT_SECONDS = 2, 0.06
+# The duration of a smaller response says little about the link.
+_TIMED_BYTES = 256 * 1024
 # The complete replicas from which one block may be requested.
 _PARALLEL_SOURCES = 4
 _STALL_SECONDS = 2.0
@@ -63,16 +72,19 @@ class Link:
 
     :ivar window: the number of concurrent requests
     :ivar seconds: the duration of a recent slow request
+    :ivar block_seconds: the duration of the latest large response, scaled to
+        a whole block
     :ivar max_bytes: the size of the next response. It shrinks after a
         failure, so that a link that breaks often still makes progress.
     """
 
     window: int = 3
     seconds: float = 2.0
+    block_seconds: float = 0.25
     max_bytes: int = blocks.MAX_RESPONSE_BYTES
 
     def record_success(
-        self, seconds: float, rtt: float, filled_window: bool
+        self, seconds: float, size: int, rtt: float, filled_window: bool
     ) -> None:
         """Adapt the window to a request's duration.
 
@@ -81,6 +93,8 @@ class Link:
         of them would only delay ranges (as in TCP Vegas).
         """
         self.seconds = max(seconds, 0.8 * self.seconds)
+        if size >= _TIMED_BYTES:
+            self.block_seconds = seconds * blocks.AVERAGE_BYTES / size
         self.max_bytes = min(blocks.MAX_RESPONSE_BYTES, 2 * self.max_bytes)
         round_trips = seconds / (rtt + _WORK_SECONDS)
         if round_trips > _MANY_ROUND_TRIPS:
@@ -228,6 +242,7 @@ class Request:
     of the swarm which blocks it has.
 
     :ivar is_direct: the source must not refer this node to the swarm
+    :ivar has_slot: the decoders' queue has room for the encoded block
     :ivar active_at: when the source last showed progress
     :ivar max_bytes: the smallest response size that was asked for
     :ivar is_sent: False while the request waits for the bandwidth limit
@@ -246,6 +261,7 @@ class Request:
     is_direct: bool = True
     relays: int = 0
     filled_window: bool = False
+    has_slot: bool = False
     max_bytes: int = blocks.MAX_RESPONSE_BYTES
     is_sent: bool = False
     is_open: bool = True
@@ -272,21 +288,22 @@ class Schedule:
         self,
         request: Request,
         lacking: Names,
-        has_data: bool,
+        size: int,
         now: float,
         rtt: float = 0.0,
     ) -> None:
         """Free the connection of a request, whose chunks remain claimed.
 
         :param lacking: the requested chunks that the source does not have
+        :param size: the bytes of image data in the response
         :param rtt: the round-trip time to the source in seconds
         """
         request.is_open = False
         source, number = request.source, request.number
-        if has_data and not request.is_urgent and blocks.is_data(number):
+        if size and not request.is_urgent and blocks.is_data(number):
             seconds = now - request.started_at
             self.links[source.node].record_success(
-                seconds, rtt, request.filled_window
+                seconds, size, rtt, request.filled_window
             )
             request.download.seconds += (
                 seconds - request.download.seconds
@@ -521,8 +538,11 @@ class Schedule:
         names: Names,
         now: float,
     ) -> Request:
-        demand = choice.demand
+        demand, link = choice.demand, self.links[source.node]
         demand.download.turn = next(self._turns)
+        queued = sum(
+            r.has_slot for r in self.requests if r.source.node == source.node
+        )
         return Request(
             demand.download,
             source,
@@ -534,7 +554,8 @@ class Schedule:
             demand.is_urgent,
             choice.is_direct(source, number),
             demand.relays if source.may_relay else 0,
-            len(self._open_to(source)) + 1 >= self.links[source.node].window,
+            len(self._open_to(source)) + 1 >= link.window,
+            queued < _MIN_SLOTS + link.block_seconds / _SLOT_SECONDS,
         )
 
     def _open_to(self, source: Source) -> list[Request]:

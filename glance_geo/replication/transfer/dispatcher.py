@@ -196,9 +196,10 @@ class Dispatcher:
 
         def on_response(response: BlockResponse, lacking: set[bytes]) -> None:
             now = self._clock.monotonic()
-            has_data = bool(response.chunks or response.encoded)
+            size = len(response.encoded)
+            size += sum(len(c.stored) for c in response.chunks.values())
             # A request without data is finished at once, and starts the next.
-            with self.changing(has_data) as schedule:
+            with self.changing(size > 0) as schedule:
                 schedule.record_swarm(
                     request,
                     response.announced,
@@ -207,7 +208,7 @@ class Dispatcher:
                     now,
                 )
                 schedule.record_response(
-                    request, lacking, has_data, now, source.peer.rtt or 0.0
+                    request, lacking, size, now, source.peer.rtt or 0.0
                 )
 
         with self._lock:

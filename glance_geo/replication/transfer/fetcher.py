@@ -17,7 +17,6 @@ from typing import NamedTuple
 
 from glance_geo import logs
 from glance_geo.core import errors
-from glance_geo.core.images import chunker
 from glance_geo.core.images.compression import StoredChunk
 from glance_geo.core.images.manifest import ChunkFilter, all_chunks
 from glance_geo.core.interfaces.sources import ReadPosition
@@ -56,7 +55,6 @@ _READ_AHEAD, _MIN_READ_AHEAD = 48, 4
 _READ_AHEAD_SEGMENTS, _PLAN_AT_ONCE = 4, 8
 # The read-ahead stops if its reader has not called for this long.
 _READER_SECONDS = 2.0
-_BLOCK_BYTES = blocks.CHUNKS * chunker.AVERAGE
 # Segments of about 40 blocks that a pull schedules at a time.
 _PULL_AHEAD = 4
 
@@ -398,7 +396,7 @@ class Fetcher:
     def _read_ahead_blocks(self, download: ImageDownload) -> int:
         if download.project is None:
             return _MIN_READ_AHEAD
-        fitting = self._store.capacity().free_for_replicas // _BLOCK_BYTES
+        fitting = self._store.capacity().free_for_replicas // blocks.AVERAGE_BYTES
         return min(_READ_AHEAD, _MIN_READ_AHEAD + max(0, fitting))
 
     def _pull_chunks(self, caller: _Caller, chunk_filter: ChunkFilter) -> bool:

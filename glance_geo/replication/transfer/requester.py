@@ -3,10 +3,6 @@
 
 No data is used before it matches a hash that the image's record or a verified
 part of its manifest lists.
-
-While few blocks wait for the node's two decoders, requests accept the encoded
-form of a block. A slow link therefore carries encoded blocks, and a fast link
-mostly stored ones, although no speed is measured (backpressure).
 """
 
 import contextlib
@@ -41,8 +37,8 @@ from glance_geo.replication.transfer.throttle import Traffic
 LOG = logging.getLogger(__name__)
 
 # Deflating qcow2 clusters again is slower than a link of 20 Mbit/s on one
-# core. The queue must outlast a stored block, or the decoders would run dry.
-_DECODERS, _DECODER_QUEUE = 2, 4
+# core.
+_DECODERS = 2
 _RETRY_SECONDS = 0.2
 # How long a request is repeated while its source is busy, encodes or relays.
 _BUSY_SECONDS, _ENCODER_SECONDS, _RELAY_SECONDS = 4.0, 60.0, 600.0
@@ -211,10 +207,7 @@ class BlockRequester:
             source.peer.site
         ):
             return EncodingMode.SMALLEST
-        is_busy = self._decoder.counts()[1] >= _DECODER_QUEUE
-        if is_busy or request.priority is Priority.BOOT:
-            return EncodingMode.STORED
-        return EncodingMode.AUTO
+        return EncodingMode.AUTO if request.has_slot else EncodingMode.STORED
 
     def _receive(
         self,
