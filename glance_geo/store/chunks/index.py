@@ -8,9 +8,11 @@ has an epoch, which protects it from garbage collection; see ``epochs``.
 
 import json
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
+
+import msgspec
 
 from glance_geo.core import errors
 from glance_geo.store.chunks import schema
@@ -24,14 +26,28 @@ _NAMES_PER_QUERY = 500
 # than the SQL, so lookups return one row and inserts contain many.
 _ROWS_PER_INSERT = 32
 # quote() makes a damaged value of any other type invalid as an integer.
-_LOCATIONS_AS_TEXT = (
-    "group_concat(printf('%s %s %s %s %s %s', hex(name), quote(pack), "
-    'quote(offset), quote(stored), quote(raw), quote(codec)))'
+_LOCATIONS_AS_JSON = (
+    """printf('{%s}', group_concat(printf('"%s":[%s,%s,%s,%s,%s]', """
+    'hex(name), quote(pack), quote(offset), quote(stored), quote(raw), '
+    'quote(codec))))'
 )
+_LOCATIONS = msgspec.json.Decoder(dict[str, ChunkLocation])
 
 
-def _placeholders(values: Sequence[Any]) -> str:
+def _placeholders(values: Collection[Any]) -> str:
     return ','.join('?' * len(values))
+
+
+def _names_query(names: Collection[bytes], condition: str) -> str:
+    return (
+        'SELECT group_concat(hex(name)) FROM chunks '
+        f'WHERE name IN ({_placeholders(names)}) AND {condition}'
+    )
+
+
+def _parse_names(rows: Sequence[tuple[Any, ...]]) -> set[bytes]:
+    ((text,),) = rows
+    return set(map(bytes.fromhex, text.split(','))) if text else set()
 
 
 def _batches(names: Iterable[bytes]) -> Iterator[list[bytes]]:
@@ -219,22 +235,30 @@ class ChunkIndex(IndexDatabase):
             return locations
         for batch in _batches(names):
             ((text,),) = self.query(
-                f'SELECT {_LOCATIONS_AS_TEXT} FROM chunks WHERE name IN '
+                f'SELECT {_LOCATIONS_AS_JSON} FROM chunks WHERE name IN '
                 f'({_placeholders(batch)}) AND scope IN '
                 f'({_placeholders(domains)})',
                 [*batch, *domains],
             )
-            for row in text.split(',') if text else ():
-                name, *numbers = row.split()
-                try:
-                    location = ChunkLocation._make(map(int, numbers))
-                except ValueError as error:
-                    raise errors.StoreUnusable(
-                        f'index {self.path} is damaged: chunk {name.lower()} '
-                        f'has the invalid location {numbers}{REBUILD}'
-                    ) from error
-                locations[bytes.fromhex(name)] = location
+            try:
+                found = _LOCATIONS.decode(text)
+            except msgspec.DecodeError as error:
+                raise errors.StoreUnusable(
+                    f'index {self.path} is damaged: a chunk has an invalid '
+                    f'location{REBUILD}'
+                ) from error
+            names_found = map(bytes.fromhex, found)
+            locations.update(zip(names_found, found.values(), strict=True))
         return locations
+
+    def find(
+        self, names: Iterable[bytes], domains: Sequence[int]
+    ) -> set[bytes]:
+        """Like ``locate``, but return only the hashes, which is faster."""
+        condition = f'scope IN ({_placeholders(domains)})'
+        return set[bytes]().union(
+            *(self._select(b, condition, *domains) for b in _batches(names))
+        )
 
     def protect_existing(
         self, epoch: int, domain: int, names: Sequence[bytes]
@@ -252,57 +276,51 @@ class ChunkIndex(IndexDatabase):
         """
         present: set[bytes] = set()
         for batch in _batches(names):
-            rows = self._rows(self.query, batch, domain)
+            stored = self._select(batch, f'scope IN (?, {SHARED})', domain)
             # Garbage collection keeps rows that are as new as a running
             # writer.
-            protected = {
-                name
-                for name, row_domain, row_epoch in rows
-                if row_domain == domain and row_epoch >= epoch
-            }
-            unprotected = list({name for name, _, _ in rows} - protected)
+            protected = self._select(
+                stored, 'scope = ? AND epoch >= ?', domain, epoch
+            )
             present |= protected
-            if unprotected:
-                present |= self._update_epoch(epoch, domain, unprotected)
+            if stored - protected:
+                present |= self._update_epoch(
+                    epoch, domain, list(stored - protected)
+                )
         return present
 
-    @staticmethod
-    def _rows(
-        query: Any, names: list[bytes], domain: int
-    ) -> list[tuple[bytes, int, int]]:
-        return list(
-            query(
-                'SELECT name, scope, epoch FROM chunks WHERE name IN '
-                f'({_placeholders(names)}) AND scope IN (?, {SHARED})',
-                [*names, domain],
-            )
+    def _select(
+        self, names: Collection[bytes], condition: str, *arguments: int
+    ) -> set[bytes]:
+        """Return those of the names that have a row that meets a condition."""
+        if not names:
+            return set()
+        return _parse_names(
+            self.query(_names_query(names, condition), [*names, *arguments])
         )
 
     def _update_epoch(
         self, epoch: int, domain: int, names: list[bytes]
     ) -> set[bytes]:
-        # Repeat the lookup: garbage collection may have run since the first
-        # one.
+        listed = f'name IN ({_placeholders(names)})'
         with self.transaction(durable=False) as connection:
-            rows = self._rows(connection.execute, names, domain)
-            in_domain = {
-                name for name, row_domain, _ in rows if row_domain == domain
-            }
-            # One statement each, because each step releases the GIL.
             connection.execute(
                 'UPDATE chunks SET epoch = ?1 WHERE scope = ?2 AND epoch < ?1 '
-                f'AND name IN ({_placeholders(names)})',
+                f'AND {listed}',
                 [epoch, domain, *names],
             )
-            shared = {name for name, _, _ in rows} - in_domain
-            if shared:
+            connection.execute(
+                'INSERT OR IGNORE INTO chunks SELECT name, ?, pack, offset, '
+                f'stored, raw, codec, ? FROM chunks WHERE scope = {SHARED} '
+                f'AND {listed}',
+                [domain, epoch, *names],
+            )
+            # Garbage collection may have run since the caller's lookup.
+            return _parse_names(
                 connection.execute(
-                    'INSERT INTO chunks SELECT name, ?, pack, offset, stored, '
-                    f'raw, codec, ? FROM chunks WHERE scope = {SHARED} '
-                    f'AND name IN ({_placeholders(list(shared))})',
-                    [domain, epoch, *shared],
-                )
-            return in_domain | shared
+                    _names_query(names, 'scope = ?'), [*names, domain]
+                ).fetchall()
+            )
 
     def copy_to_domain(
         self, epoch: int, domain: int, source: int, names: Sequence[bytes]

@@ -110,7 +110,7 @@ class LocalChunkView:
         duplicates.
         """
         names = list(dict.fromkeys(names))
-        present = self.locate(names)
+        present = self._store.index.find(names, self._domains())
         return [name for name in names if name not in present]
 
     def load(
@@ -356,34 +356,17 @@ class LocalChunkView:
         domains = [SHARED, *self._domains()]
         for ref, occurrences in root.distinct.items():
             try:
-                raw = self.read(ref.name)
-                names = set(manifest.parse_names(ref, raw))
+                extents = manifest.parse_segment(ref, self.read(ref.name))
             except (errors.ChunkMissing, errors.ManifestInvalid):
                 data += ref.length
                 missing += ref.length
                 continue
-            locations = self._store.index.locate(names, domains)
-            present = sum(location.raw for location in locations.values())
-            data += present
-            covered_bytes += occurrences * ref.length
-            if len(locations) < len(names):
-                # Some chunks are missing, so take the slower path per extent.
-                missing_extents = [
-                    extent
-                    for extent in manifest.parse_segment(ref, raw)
-                    if extent.name and extent.name not in locations
-                ]
-                covered_bytes -= occurrences * sum(
-                    extent.length for extent in missing_extents
-                )
-                missing_bytes = sum(
-                    {
-                        extent.name: extent.length
-                        for extent in missing_extents
-                    }.values()
-                )
-                data += missing_bytes
-                missing += missing_bytes
+            lengths = {name: length for length, name in extents if name}
+            absent = lengths.keys() - self._store.index.find(lengths, domains)
+            data += sum(lengths.values())
+            missing += sum(lengths[name] for name in absent)
+            holes = sum(length for length, name in extents if name in absent)
+            covered_bytes += occurrences * (ref.length - holes)
         return Coverage(root.size, covered_bytes, data, missing)
 
     def verify(self, chunk_filter: ChunkFilter = all_chunks) -> bool:
