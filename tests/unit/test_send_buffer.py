@@ -55,7 +55,7 @@ def test_slices_grow_during_a_short_response_on_a_fast_link(connected):
     now = [0.0]
     tuner = SendBufferTuner(connected, lambda: now[0])
     send(tuner, now, 100e6, 0.03)
-    assert tuner.slice_bytes == 16 * STEP
+    assert tuner.slice_bytes == 32 * STEP
     send(tuner, now, 10_000, 5)
     assert tuner.slice_bytes == STEP
 

@@ -28,6 +28,8 @@ _KEEPALIVE_SECONDS = 60.0
 _BUFFER_BYTES = 64 * 1024
 # A piece of a body is complete at this size, or after this time.
 _PIECE_BYTES, _PIECE_SECONDS = 512 * 1024, 0.02
+# The TLS library may already hold this much of the data that is awaited.
+_TLS_RECORD_BYTES = 16 * 1024
 # Limits headers, interim responses and trailers, which the caller never sees.
 _BYTES_WITHOUT_PIECE = 2 * _PIECE_BYTES
 # Fractions of the timeout: the time for TCP to deliver a request on a reused
@@ -50,6 +52,14 @@ class Connection:
     sock: socket.socket
     certificate: Mapping[str, Any] | None = None
     is_obsolete: Callable[[], bool] = lambda: False
+
+
+def _wake_after(sock: socket.socket, size: int) -> None:
+    """Let a read sleep until ``size`` bytes have arrived, or it times out.
+
+    On a slow link, the thread would otherwise wake for every packet.
+    """
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, max(1, size))
 
 
 class Exchange(io.RawIOBase):
@@ -139,8 +149,14 @@ class Exchange(io.RawIOBase):
         until = time.monotonic() + _PIECE_SECONDS
         # If the connection has failed, the next read fails too.
         with contextlib.suppress(OSError):
-            while count and filled < len(buffer) and time.monotonic() < until:
-                filled += (count := sock.recv_into(buffer[filled:]))
+            try:
+                while (
+                    count and filled < len(buffer) and time.monotonic() < until
+                ):
+                    _wake_after(sock, len(buffer) - filled - _TLS_RECORD_BYTES)
+                    filled += (count := sock.recv_into(buffer[filled:]))
+            finally:
+                _wake_after(sock, 1)
         self._allowance.record_wait(0.0, filled - first)
         self.received += filled
         return filled
