@@ -8,6 +8,7 @@ signals.
 from __future__ import annotations
 
 import ctypes
+import gc
 import os
 import resource
 import selectors
@@ -126,6 +127,8 @@ def main() -> int:
         running_agent = _start(conf)
     except (errors.GeoError, log.LogConfigError, OSError) as error:
         startup.exit_with_error(cfg.CONF, error)
+    # A full garbage collection would scan all modules, and pause transfers.
+    gc.freeze()
     # Signals that arrive together are handled once.
     while _wait_for_signals(signal_pipe) == {signal.SIGHUP}:
         _reload(conf, running_agent)
