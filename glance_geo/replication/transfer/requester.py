@@ -7,6 +7,7 @@ part of its manifest lists.
 
 import contextlib
 import logging
+import threading
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
@@ -112,6 +113,8 @@ class BlockRequester:
         self._bases = bases
         self._cache = cache
         self._decoder = runtime.limit(_DECODERS)
+        # Concurrent verifications would trade the GIL twice for each chunk.
+        self._verifier = threading.Lock()
 
     def fetch(
         self,
@@ -352,17 +355,20 @@ class BlockRequester:
                     f'{peer.label} sent a chunk that was not requested, or '
                     'that has an invalid size'
                 )
-            try:
-                chunk.unpack(name := block.names[position])
-            except errors.ChunkCorrupt as error:
-                # The sender does not verify what it sends, so tell it.
-                with contextlib.suppress(errors.GeoError):
-                    peer.block(replace(message, verify=True), 0)
-                raise errors.ChunkCorrupt(
-                    f'{peer.label} sent data that does not match the hash of '
-                    f'chunk {name.hex()}'
-                ) from error
-            chunks[name] = chunk
+            # A name that is listed twice is verified and stored only once.
+            chunks[block.names[position]] = chunk
+        try:
+            with self._verifier:
+                for name, chunk in chunks.items():
+                    chunk.unpack(name)
+        except errors.ChunkCorrupt as error:
+            # The sender does not verify what it sends, so tell it.
+            with contextlib.suppress(errors.GeoError):
+                peer.block(replace(message, verify=True), 0)
+            raise errors.ChunkCorrupt(
+                f'{peer.label} sent data that does not match the hash of '
+                f'chunk {name.hex()}'
+            ) from error
         return chunks
 
     def _decode(
