@@ -48,7 +48,7 @@ def test_p2_an_earlier_request_does_not_end_a_backoff():
     bad, good, *_ = schedule.start_requests(0.0)
     assert bad.source is good.source
     for request in (bad, good):
-        schedule.record_response(request, set(), True, 0.1)
+        schedule.record_response(request, set(), 1, 0.1)
     schedule.finish(bad, set(), errors.ChunkCorrupt('wrong hash'), 0.1)
     schedule.record_chunks(download, good.names, True)
     schedule.finish(good, good.names, None, 0.1)

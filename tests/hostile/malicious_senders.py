@@ -198,7 +198,9 @@ def pending(exchange):
 def refers(exchange):
     """Claim that other nodes have been sent the block."""
     members = ['paris/paris', 'nantes/nantes', 'x/y']
-    return BlockResponse(referred=[exchange.request.number], members=members)
+    return BlockResponse(
+        referred={exchange.request.number: 0}, members=members
+    )
 
 
 def stalls(exchange):

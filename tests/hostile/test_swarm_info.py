@@ -9,7 +9,7 @@ from glance_geo.core.transfer import blocks
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.messages import BlockRequest, BlockResponse
 
-VALID = {'announced': [8192], 'referred': [8193], 'members': ['paris/paris']}
+VALID = {'announced': [8192], 'referred': {8193: 0}, 'members': ['a/a']}
 
 
 def parse(document):
@@ -24,8 +24,8 @@ def parse(document):
         {'members': ['paris/paris'] * 1000},
         {'announced': [-1]},
         {'announced': list(range(10_000))},
-        {'referred': [[]]},
-        {'referred': list(range(10_000))},
+        {'referred': {8193: -1}},
+        {'referred': dict.fromkeys(range(10_000))},
     ],
     ids=lambda change: str(change)[:24],
 )
@@ -51,4 +51,4 @@ def test_p7_a_sender_remembers_only_blocks_that_exist(cloud, rng):
         with pytest.raises(errors.PeerRefused, match='outside the manifest'):
             request(nantes, number)
     assert request(nantes, first).chunks
-    assert request(rennes, 0).referred == [first]
+    assert request(rennes, 0).referred == {first: 0}

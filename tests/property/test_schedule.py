@@ -117,7 +117,7 @@ class Node:
                 delivered = set(sorted(delivered)[:1])
             lacking = request.names & peer.lacking
             self.schedule.record_response(
-                request, lacking, bool(delivered), self.now, RTT
+                request, lacking, len(delivered) << 20, self.now, RTT
             )
             self.stored |= delivered
             self.schedule.record_chunks(request.download, delivered, True)
@@ -284,6 +284,59 @@ def test_p7_announcements_of_unwanted_blocks_are_not_kept():
     node.demand(chunks_of([0]))
     (request,) = node.history
     listed = range(FIRST, FIRST + 256)
-    node.schedule.record_swarm(request, listed, listed, ['unknown'], 0)
+    referred = dict.fromkeys(listed, 1)
+    node.schedule.record_swarm(request, listed, referred, ['unknown'], 0)
     assert request.source.blocks == request.source.referred.keys() == {FIRST}
     assert request.download.sources.keys() == {'paris'}
+    assert not request.download.receivers
+
+
+@pytest.mark.parametrize(
+    ('seconds', 'is_slow'), [(0.05, False), (2, True)], ids=['fast', 'slow']
+)
+def test_p5_only_a_slow_link_gets_a_long_decoder_queue(seconds, is_slow):
+    node = Node(paris=Peer(seconds))
+    node.run(until=node.demand(chunks_of(range(20))))
+    node.demand(chunks_of(range(20, 100)))
+    schedule = node.schedule
+    # Small encoded blocks arrive, and none of them is decoded.
+    for _ in range(20):
+        for request in [r for r in schedule.requests if r.is_open]:
+            schedule.record_response(request, set(), 1000, node.now, RTT)
+        schedule.start_requests(node.now)
+    queued = sum(request.has_slot for request in schedule.requests)
+    assert queued == (MAX_CONNECTIONS if is_slow else 3)
+
+
+def swarm_with_one_referred_block():
+    """Return a node whose only block was sent to lyon, and its download."""
+    node = Node(paris=Peer(), lyon=Peer(rank=None), brest=Peer(rank=None))
+    download = node.demand(chunks_of([0])).download
+    (request,) = node.history
+    node.schedule.record_swarm(request, None, {FIRST: 1}, ['brest', 'lyon'], 0)
+    node.schedule.record_response(request, set(), 0, 0)
+    node.schedule.finish(request, set(), None, 0)
+    return node, download
+
+
+@pytest.mark.parametrize('has_failed', [False, True])
+def test_p5_only_the_receiver_of_a_block_is_polled_unless_it_fails(has_failed):
+    node, download = swarm_with_one_referred_block()
+    if has_failed:
+        download.sources['lyon'].back_off(0)
+    (poll,) = node.schedule.start_requests(0)
+    assert not poll.names
+    assert poll.source.node == ('brest' if has_failed else 'lyon')
+
+
+def test_p5_the_origin_is_spared_a_block_that_a_busy_member_has():
+    node, download = swarm_with_one_referred_block()
+    download.sources['lyon'].blocks = {FIRST}
+    node.schedule.links['lyon'].window = 0
+    other = Download('other', '')
+    other.set_sources([('lyon', SourceRank.COMPLETE, False)])
+    wanted = chunks_of([0], 'other')
+    node.schedule.demands.insert(0, Demand(other, Priority.READ, wanted))
+    download.turn = 10
+    started = node.schedule.start_requests(60)
+    assert [request.download for request in started] == [other]

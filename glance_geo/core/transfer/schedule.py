@@ -20,7 +20,14 @@ import enum
 import functools
 import itertools
 import math
-from collections.abc import Callable, Collection, Hashable, Iterable, Sequence
+from collections.abc import (
+    Callable,
+    Collection,
+    Hashable,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 
 from glance_geo.core import errors
 from glance_geo.core.transfer import blocks
@@ -32,6 +39,9 @@ _MIN_WINDOW, _MAX_WINDOW, _URGENT_CONNECTIONS = 2, 10, 2
 # The window grows while requests take fewer round trips than the first number,
 # and shrinks while they take more than the second.
 _FEW_ROUND_TRIPS, _MANY_ROUND_TRIPS = 8, 16
+# Few requests fill a short link, and more would only compete for the CPU. The
+# window may exceed that number by one for each such part of the round trip.
+_SHORT_LINK_WINDOW, _RTT_PER_REQUEST = 4, 0.015
 # The work of both nodes for a block, which counts as part of a round trip.
 _WORK_SECONDS = 0.002
 # Limits on the unfinished requests of a node. Each holds a thread and a block.
@@ -100,7 +110,8 @@ class Link:
         if round_trips > _MANY_ROUND_TRIPS:
             self.window = max(_MIN_WINDOW, self.window - 1)
         elif round_trips < _FEW_ROUND_TRIPS and filled_window:
-            self.window = min(_MAX_WINDOW, self.window + 1)
+            useful = _SHORT_LINK_WINDOW + int(rtt / _RTT_PER_REQUEST)
+            self.window = min(_MAX_WINDOW, useful, self.window + 1)
 
 
 @dataclasses.dataclass(eq=False)
@@ -154,6 +165,7 @@ class Download:
     :ivar scope: downloads with the same scope can use each other's chunks
     :ivar sources: by node name, nearest first
     :ivar received: the blocks that this node announces to the swarm
+    :ivar receivers: the member to which a source has sent a block, by block
     :ivar turn: the position of its latest request among all requests
     :ivar swarm_delivered_at: when a member of the swarm last sent it data
     :ivar seconds: the moving average of the duration of its requests, in
@@ -164,6 +176,7 @@ class Download:
     scope: Hashable
     sources: dict[str, Source] = dataclasses.field(default_factory=dict)
     received: set[int] = dataclasses.field(default_factory=set)
+    receivers: dict[int, str] = dataclasses.field(default_factory=dict)
     turn: int = 0
     swarm_delivered_at: float = -math.inf
     seconds: float = 0.0
@@ -325,12 +338,14 @@ class Schedule:
         self,
         request: Request,
         announced: Collection[int] | None,
-        referred: Collection[int],
-        members: Collection[str],
+        referred: Mapping[int, int | None],
+        members: Sequence[str],
         now: float,
     ) -> None:
         """Apply a source's report of its own blocks, of the blocks that it has
         sent to others, and of the nodes that download from it.
+
+        :param referred: by block, the position of its receiver in ``members``
         """
         source, sources = request.source, request.download.sources
         # Only wanted blocks are kept, so a peer cannot fill the memory.
@@ -347,6 +362,13 @@ class Schedule:
         source.referred = {
             number: source.referred.get(number, now)
             for number in wanted & {*referred, *source.referred}
+        }
+        request.download.receivers |= {
+            number: members[position]
+            for number, position in referred.items()
+            if number in wanted
+            and position is not None
+            and position < len(members)
         }
         for member in (sources[node] for node in sources.keys() & members):
             # One source's word must not rule out a complete replica.
@@ -486,26 +508,38 @@ class Schedule:
         ]
         claims_on = _Claims(running, demand.download)
         late_at = functools.partial(self._late_at, demand, may_repeat, now)
+        # These requests cannot be overdue, so their blocks need no decision.
+        settled = set[bytes]().union(
+            *(
+                request.names
+                for request in running
+                if not request.is_open
+                or now - request.started_at < _LATE_SECONDS
+            )
+        )
         for number, wanted in list(demand.wanted.items()):
+            if wanted <= settled:
+                continue
             sources = choice.sources_for(number)
-            if not (sources or claims_on(number, wanted)):
-                if self._give_up(demand, number):
-                    return None
+            claims = claims_on(number, wanted)
+            asked = {claim.source for claim in claims}
+            if not (sources or claims) and self._give_up(demand, number):
+                return None
             for source in sources:
                 if source.node not in is_free:
                     is_free[source.node] = self._is_free(source, demand, False)
                 if not is_free[source.node]:
                     continue
-                # A swarm that delivers faster than this source is not late.
-                is_swarm_fast = (
+                # The swarm is not late if it delivers faster than this source,
+                # or if a member that has the block has not been asked yet.
+                is_on_time = (
                     now - demand.download.swarm_delivered_at
                     < self.links[source.node].seconds
-                )
+                ) or any(s.is_member and s not in asked for s in sources)
                 if choice.defers_to_swarm(
-                    source, number, None if is_swarm_fast else late_at(source)
+                    source, number, None if is_on_time else late_at(source)
                 ):
                     continue
-                claims = claims_on(number, wanted)
                 names = demand.obtainable(number, source).difference(
                     *(
                         claim.names
@@ -654,38 +688,41 @@ class Schedule:
                     claim.source.back_off(now)
 
     def _next_poll(self, now: float) -> Request | None:
-        """Ask a member for its blocks, if a wanted block is in the swarm but
-        no member has announced it.
+        """Ask a member for its blocks, if it has been sent a wanted block that
+        no member has announced. If that member has failed, ask the others.
         """
         if len(self.requests) >= _MAX_BACKGROUND_REQUESTS:
             return None
+        polled = {r.source for r in self.requests if not r.names}
         for demand in self.demands:
-            sources = demand.download.sources.values()
+            download = demand.download
+            sources = download.sources.values()
             due = [
                 source
                 for source in sources
                 if source.is_member
                 and source.blocks is not None
                 and max(source.poll_at, source.retry_at) <= now
-                and all(
-                    request.source is not source for request in self.requests
-                )
+                and source not in polled
             ]
             referred = (n for s in sources for n in s.referred) if due else ()
             unseen = (demand.wanted.keys() & referred).difference(
                 *(s.blocks or () for s in sources if not s.failures)
             )
-            if first := min(unseen, default=0):
-                due[0].poll_at = now + _POLL_SECONDS
-                return Request(
-                    demand.download,
-                    due[0],
-                    first,
-                    set(),
-                    demand.priority,
-                    now,
-                    now,
-                )
+            working = {s.node for s in sources if not s.failures}
+            for number, source in itertools.product(sorted(unseen), due):
+                receiver = download.receivers.get(number)
+                if receiver == source.node or receiver not in working:
+                    source.poll_at = now + _POLL_SECONDS
+                    return Request(
+                        download,
+                        source,
+                        number,
+                        set(),
+                        demand.priority,
+                        now,
+                        now,
+                    )
         return None
 
 

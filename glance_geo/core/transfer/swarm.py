@@ -48,8 +48,11 @@ class Swarm:
             self._receivers[number] = node
         return self._receivers[number] == node
 
-    def assigned_to_others(self, node: str, number: int) -> list[int]:
-        """Return the blocks from ``number`` on that other members have."""
+    def assigned_to_others(self, node: str, number: int) -> dict[int, str]:
+        """Return the blocks from ``number`` on that other members have got,
+        each with that member.
+        """
         others = self._seen_at.keys() - {node}
         blocks = self._receivers.items() if others else ()
-        return listed_from(number, (n for n, to in blocks if to in others))
+        listed = listed_from(number, (n for n, to in blocks if to in others))
+        return {n: self._receivers[n] for n in listed}

@@ -235,7 +235,11 @@ class BlockServer:
             with self._swarms.locked(data, Swarm) as swarm:
                 members = swarm.join(node, self._clock.monotonic())
                 is_assigned = request.is_direct or swarm.assign(node, number)
-                referred = swarm.assigned_to_others(node, number)
+                assigned = swarm.assigned_to_others(node, number)
+            referred = {
+                n: members.index(member) if member in members else None
+                for n, member in assigned.items()
+            }
             response = BlockResponse(members=members, referred=referred)
         if not is_assigned:
             return response

@@ -366,7 +366,8 @@ class BlockResponse(Message, frozen=True):
     :ivar is_pending: the encoder or a relay is working, so ask again
     :ivar announced: if the server is still downloading the image, the blocks
         that it has received, from the requested one on
-    :ivar referred: the blocks that it has sent to other nodes, likewise
+    :ivar referred: the blocks that it has sent to other nodes, likewise, each
+        with that node's position in ``members``, if it is listed there
     :ivar members: the other nodes that download the image from the server
     """
 
@@ -379,7 +380,9 @@ class BlockResponse(Message, frozen=True):
     lacking: _Mask = _NO_CHUNKS
     is_pending: bool = False
     announced: _BlockList | None = None
-    referred: _BlockList = []
+    referred: Annotated[
+        dict[Count, Count | None], Meta(max_length=swarm.MAX_LISTED_BLOCKS)
+    ] = {}
     members: Annotated[list[Name], Meta(max_length=swarm.MAX_MEMBERS)] = []
 
 

@@ -396,7 +396,9 @@ class Fetcher:
     def _read_ahead_blocks(self, download: ImageDownload) -> int:
         if download.project is None:
             return _MIN_READ_AHEAD
-        fitting = self._store.capacity().free_for_replicas // blocks.AVERAGE_BYTES
+        fitting = (
+            self._store.capacity().free_for_replicas // blocks.AVERAGE_BYTES
+        )
         return min(_READ_AHEAD, _MIN_READ_AHEAD + max(0, fitting))
 
     def _pull_chunks(self, caller: _Caller, chunk_filter: ChunkFilter) -> bool:
