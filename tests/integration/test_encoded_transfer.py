@@ -243,6 +243,22 @@ def test_p7_a_delta_reveals_nothing_of_a_forbidden_image(cloud, old, new):
         uses_base(nantes, secret, guess)
 
 
+def test_p5_a_delta_crosses_once_to_a_site_with_two_nodes(
+    make_cloud, encoders, old, new
+):
+    cloud = make_cloud('paris', 'rennes/a', 'rennes/b')
+    paris, first, second = cloud
+    network = cloud.environment.network
+    network.bytes_per_second = MB
+    upload(cloud, old, first)
+    image = upload(cloud, new)
+    assert read(first, image, new) < 0.1
+    cloud.sleep(5)
+    before = network.bytes[paris.site, first.site]
+    assert second.images.download(image) == new
+    assert network.bytes[paris.site, first.site] - before < 0.01 * len(new)
+
+
 # -- waiting and backpressure -------------------------------------------------
 def test_a_busy_sender_does_not_delay_an_image_with_2_mib_clusters(
     cloud, encoders, old, new

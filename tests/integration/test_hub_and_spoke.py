@@ -127,6 +127,28 @@ def test_a_core_site_with_a_full_store_relays(cloud):
     assert not hub.has(image)
 
 
+def test_a_pause_of_a_reachable_site_is_not_bypassed_by_a_relay(make_cloud):
+    cloud = make_cloud('hub', 'east', 'west', edge=SPOKES)
+    hub, east, west = cloud
+    image = upload(cloud, east)
+    west.run('transfer', 'pause', '--site', 'east')
+    for _ in range(2):
+        check_failure(west, image, 'paused')
+        cloud.sleep(60)
+    assert not hub.has(image)
+
+
+def test_a_core_site_with_two_nodes_relays_while_one_is_down(make_cloud):
+    cloud = make_cloud('hub/a', 'hub/b', 'east', 'west', edge=SPOKES)
+    first, _, east, west = cloud
+    cloud.cut(east, west)
+    settle(cloud, east, west)
+    check_read(west, upload(cloud, east))
+    first.kill()
+    cloud.sleep(60)
+    check_read(west, upload(cloud, east, LARGE), LARGE)
+
+
 def test_a_read_waits_for_a_core_site_that_restarts(cloud):
     hub, east, west = cloud
     image = upload(cloud, east)
