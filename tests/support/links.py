@@ -17,7 +17,7 @@ class Link:
 
     def __init__(self, loop, target):
         self._loop, self._target = loop, target
-        self._is_cut = False
+        self._is_cut = self._is_refusing = False
         self._writers = set()
         self._listen(0)
         self.port = self._server.sockets[0].getsockname()[1]
@@ -32,6 +32,7 @@ class Link:
     @contextlib.contextmanager
     def refusing(self):
         """Abort all connections, and refuse new ones within the block."""
+        self._is_refusing = True
         self._loop.call_soon_threadsafe(self._server.close)
         self.break_connections()
         # Keep the port, which the kernel could otherwise give to a client.
@@ -41,6 +42,7 @@ class Link:
             try:
                 yield
             finally:
+                self._is_refusing = False
                 self._listen(self.port)
 
     @contextlib.contextmanager
@@ -71,6 +73,10 @@ class Link:
             writer.close()
             return
         ends = {writer, there[1]}
+        if self._is_refusing:  # The connection was accepted just before.
+            for end in ends:
+                end.transport.abort()
+            return
         self._writers |= ends
         await asyncio.gather(
             self._pump(reader, there[1]), self._pump(there[0], writer)

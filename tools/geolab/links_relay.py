@@ -51,6 +51,10 @@ class Relay:
                 writer.transport.abort()
                 return
             pair = (writer, far_writer)
+            if link in self.cut:  # The link was cut while connecting.
+                for end in pair:
+                    end.transport.abort()
+                return
             self._writers.setdefault(link, set()).update(pair)
             try:
                 await asyncio.gather(
