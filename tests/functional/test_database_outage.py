@@ -54,8 +54,14 @@ def assert_unavailable(responses):
 
 def test_agents_with_a_shared_database_send_no_records(lab, paris, rennes):
     run_main_job(paris, rennes, b'data')
-    (peer,) = geo_json(lab, 'paris', 'status')['peers']
-    assert peer['reachable'] and not peer['records_received']
+
+    def reachable_peers():
+        peers = geo_json(lab, 'paris', 'status')['peers']
+        return [peer for peer in peers if peer['reachable']]
+
+    # The agent at paris may have called rennes before that agent listened.
+    (peer,) = wait(reachable_peers, 60)
+    assert not peer['records_received']
 
 
 @pytest.mark.parametrize(
