@@ -30,7 +30,7 @@ def lab(request, tmp_path_factory):
         options=[
             'default_placement = purpose=base geo_policy=everywhere',
             'metadata_project_limit = 1',
-            *backend_labs.SHORT_SQL_TIMEOUTS,
+            'sql_retry_time = 2',
         ],
         defaults=['[oslo_policy]', f'policy_file = {policy}'],
         stores=Stores(('geo', 'file')),

@@ -41,6 +41,10 @@ connect = glance_database.connect  # a fixture
 database = glance_database.database  # a fixture
 proxy = glance_database.proxy  # a fixture
 
+# This timeout also ends a healthy transaction whose client is descheduled, so
+# a shorter one fails on a busy machine.
+_SHORT_TIMEOUT = 'geo_statement_timeout=5'
+
 
 # -- contention ------------------------------------------------------------
 def conditional_updates(api, writers, turns):
@@ -254,7 +258,7 @@ def test_another_node_takes_over(connect, database, proxy):
 
 
 def test_an_unresponsive_node_times_out(connect, database, proxy):
-    url = through(database, proxy) + '&geo_statement_timeout=1'
+    url = f'{through(database, proxy)}&{_SHORT_TIMEOUT}'
     api = connect(url, seconds=1.0)
     image = new_image(api)
     proxy.silence()
@@ -264,9 +268,10 @@ def test_an_unresponsive_node_times_out(connect, database, proxy):
 
 def test_no_quorum_for_writes_is_503_and_reads_go_on(connect, database):
     """A lock that is never released simulates a lost quorum."""
-    api = connect(f'{database}&geo_statement_timeout=1', seconds=1.0)
+    api = connect(f'{database}&{_SHORT_TIMEOUT}', seconds=1.0)
     image = new_image(api)
-    blocker = sa.create_engine(database, pool_size=1)
+    # With the plugin, the server would end the idle transaction.
+    blocker = sa.create_engine(cockroach.plain(database), pool_size=1)
     with blocker.begin() as connection:
         connection.execute(
             sa.text('SELECT 1 FROM images WHERE id = :id FOR UPDATE'),
@@ -354,13 +359,13 @@ def test_a_fork_holds_no_locks_of_a_parent_that_is_killed(database):
 
 def test_a_client_that_is_stopped_does_not_keep_rows_locked(database):
     """The same applies if another process keeps the client's socket open."""
-    engine = sa.create_engine(plugin.with_plugin(make_url(database)))
+    engine = sa.create_engine(f'{database}&geo_statement_timeout=60')
     with engine.begin() as connection:
         connection.execute(sa.text('CREATE TABLE awaited (n INT)'))
         connection.execute(sa.text('INSERT INTO awaited VALUES (1)'))
     lock = sa.text('UPDATE awaited SET n = n + 1')
     stopped = sa.create_engine(
-        plugin.with_plugin(make_url(f'{database}&geo_statement_timeout=0.5'))
+        plugin.with_plugin(make_url(f'{database}&{_SHORT_TIMEOUT}'))
     )
     with stopped.connect() as silent:
         silent.execute(lock)

@@ -13,7 +13,6 @@ from tests.support.links import Links
 
 ADMIN = 'root:demo:admin'
 PER_SITE = ('sqlite', 'redis')
-SHORT_SQL_TIMEOUTS = ('sql_retry_time = 2', 'sql_statement_timeout = 3')
 
 
 class BackendLab(labs.Lab):
