@@ -29,6 +29,9 @@ def lab(tmp_path_factory):
             'token = root:demo:admin',
             '[glance_geo]',
             'default_placement = image_type=snapshot geo_policy=local',
+            # A periodic collection would repair injected damage, and change
+            # the store's size while a test measures it.
+            'gc_interval = 86400',
             # The scrubber would repair the damage that tests inject.
             '[geo]',
             'geo_scrub_rate = 0',

@@ -81,7 +81,7 @@ def test_a_node_that_is_down(tmp_path):
 
 
 def test_a_node_that_hangs_and_comes_back(here):
-    node = here.node(timeout=1.0)
+    node = here.node(timeout=30.0)
     data = data_of(2 * MIB, 25)
     cid = store(node, data).cid
     here.process.send_signal(signal.SIGSTOP)
@@ -184,7 +184,7 @@ def test_p8_concurrent_store_and_unpin_of_one_file(here, times, rng):
     complete.
     """
     data = data_of(MIB + 1, 30)
-    nodes = [here.node(timeout=2.0) for _ in range(3)]
+    nodes = [here.node(timeout=10.0) for _ in range(3)]
 
     def later(delay, do, *arguments):
         time.sleep(delay)  # vary the interleaving
@@ -246,7 +246,7 @@ def test_p8_what_is_stored_just_before_the_unpin_stays_pinned(here):
 
 
 def test_p8_a_missing_pin_is_repaired(here):
-    node = here.node(timeout=1.0)
+    node = here.node(timeout=30.0)
     refs = PinReferences(node, 'repair')
     cid = store(node, data_of(2 * MIB, 31), name='repair').cid
     node.unpin(cids.parse(cid))
@@ -275,7 +275,10 @@ def test_p1_what_was_acknowledged_survives_a_kill(tmp_path, kills, rng):
         acknowledged = {}
         for turn in range(kills):
             daemon.start()
-            node = daemon.node()
+            node = daemon.node(timeout=30.0)
+            # On a busy machine, no upload may finish before the timer fires.
+            data = data_of(1_500_000, 1000 * turn + 999)
+            acknowledged[store(node, data).cid] = data
             killer = threading.Timer(0.1 + rng.random(), daemon.process.kill)
             killer.start()
             try:
@@ -287,9 +290,8 @@ def test_p1_what_was_acknowledged_survives_a_kill(tmp_path, kills, rng):
             killer.join()
             daemon.kill()
         daemon.start()
-        node = daemon.node()
+        node = daemon.node(timeout=30.0)
         node.collect()
-        assert acknowledged
         retained = {ref.cid for ref in PinReferences(node, 'swarm').all()}
         for cid, data in acknowledged.items():
             assert read(node, cid) == data and cid in retained

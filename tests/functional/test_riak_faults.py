@@ -38,7 +38,9 @@ def riak():
 @pytest.fixture(scope='module')
 def lab(riak, tmp_path_factory):
     def url(lab, metadata, site, sites):
-        return riak.url(NODES[site])
+        # The cluster reports its simulated timeouts at once. A real one would
+        # only mean that this process was not scheduled.
+        return riak.url(NODES[site], options='timeout=30')
 
     deployment = Lab(tmp_path_factory.mktemp('riak') / 'lab')
     deployment.workers = 1
