@@ -60,6 +60,8 @@ class Tour:
     def placement(self):
         sample, user, path = self.sample, self.user, f'{self.path}/placement'
         sample(user, f'PATCH {path}', {'policy': 'sites', 'sites': ['rennes']})
+        # The replica is complete already, so it does not show the change.
+        wait(lambda: 'geo_sites' in self.admin.show(self.image))
         self.until('complete')
         sample(user, f'GET {path}')
         sample(user, f'GET {path}/explanation')
@@ -96,7 +98,12 @@ class Tour:
         sample(admin, line, choice)
         assert 'no conflict' in ask(admin, line, choice, 409)
         assert admin.show(self.image)['os_distro'] == 'debian'
-        wait(lambda: listed(admin, '/trash', 'trash'))
+        wait(
+            lambda: (
+                [row['kept_at'] for row in listed(admin, '/trash', 'trash')]
+                == [['paris', 'rennes']]
+            )
+        )
         sample(admin, 'GET /trash')
         home = Client(self.lab, 'paris', ADMIN)
         line = f'POST /trash/{self.gone}/restore'

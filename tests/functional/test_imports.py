@@ -83,6 +83,8 @@ def web(tmp_path_factory):
 
 def tasks(client, image):
     answer = client.http.get(f'/v2/images/{image}/tasks')
+    if answer.status_code == 404:  # the image has not reached the site yet
+        return []
     return [task['status'] for task in answer.json()['tasks']]
 
 

@@ -35,7 +35,7 @@ def lab(tmp_path_factory):
     yield from serve(
         tmp_path_factory.mktemp('ipfs'),
         ('paris', 'rennes'),
-        stores=Stores(('geo', 'swarm'), ipfs_timeout=3.0),
+        stores=Stores(('geo', 'swarm'), ipfs_timeout=10.0),
         extra=['show_multiple_locations = true'],
     )
 
@@ -111,7 +111,7 @@ def test_p2_the_source_node_is_killed_during_a_transfer(
     start = lab.bytes()['paris-rennes']
     reader = threading.Thread(target=read)
     reader.start()
-    wait(lambda: sum(map(len, received)) > 2_000_000)
+    wait(lambda: sum(map(len, filter(None, received))) > 2_000_000)
     lab.kill('paris', 'ipfs')
     reader.join()
     if received[-1] is None:  # the transfer had completed
@@ -172,9 +172,9 @@ def test_p3_pinned_images_are_read_with_the_link_down(
     data = data_of(5_000_000, 4)
     pinned = create(paris, data, geo_policy='everywhere')
     remote = create(paris, data_of(1_000_000, 5))
-    wait(lambda: held(lab, 'rennes', pinned).get('rennes') == 'complete')
     for image in (pinned, remote):
         rennes.wait_active(image)
+    wait(lambda: held(lab, 'rennes', pinned).get('rennes') == 'complete')
     lab.isolate('paris')
     assert rennes.read(pinned).content == data
     answer = rennes.read(remote)
@@ -188,6 +188,7 @@ def test_pins_follow_placement_and_appear_in_replica_reports(
     lab, paris, rennes
 ):
     image = create(paris, data_of(4_000_000, 6))
+    rennes.wait_active(image)
     wait(lambda: held(lab, 'rennes', image).get('paris') == 'complete')
     assert held(lab, 'rennes', image)['rennes'] == 'none'
     paris.set(image, geo_policy='sites', geo_sites='rennes')
@@ -231,6 +232,7 @@ def test_p4_ipfs_data_is_restored_after_a_delete_update_conflict(
 ):
     data = data_of(2_000_000, 17)
     image = create(paris, data, geo_policy='everywhere')
+    rennes.wait_active(image)
     wait(lambda: held(lab, 'rennes', image).get('rennes') == 'complete')
     lab.isolate('paris')
     assert paris.delete(image).status_code == 204

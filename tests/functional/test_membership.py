@@ -50,8 +50,13 @@ def test_a_site_joins_and_leaves_by_commands(quiet):
             60,
             f'site {site} does not find the others',
         )
-    listed = geo_json(quiet, 'paris', 'site', 'list')[0]
-    assert listed['rtt_ms'] and listed['release']
+
+    def is_described():
+        listed = geo_json(quiet, 'paris', 'site', 'list')[0]
+        return listed['rtt_ms'] and listed['release']
+
+    # A site can answer before its record, with the release, has replicated.
+    wait(is_described, 60)
     # A name can be used only once, and a token is valid for only one site.
     again = [
         *('glance-geo', 'site', 'invite', 'lyon', '--address', '127.0.0.1'),

@@ -120,7 +120,7 @@ def test_p7_a_site_retires_is_refused_admitted_and_bootstraps(lab, sites):
     )
     assert refused.returncode == 1 and '--force' in refused.stderr
     command(lab, 'paris', 'glance-geo', 'site', 'retire', 'nantes', '--force')
-    lab.heal()
+    # Until rennes knows of the retirement, it accepts the writes of nantes.
     wait(
         lambda: (
             {
@@ -130,6 +130,7 @@ def test_p7_a_site_retires_is_refused_admitted_and_bootstraps(lab, sites):
             == 'retired'
         )
     )
+    lab.heal()
     wait(
         lambda: any(
             'bootstrap' in (row['error'] or '')

@@ -187,7 +187,7 @@ def test_the_openstack_client_does_everything_at_every_site(
             'id',
             f'made-{site}',
         ).split()[-1]
-        wait(lambda user=others, i=image: user.show(i))
+        others.wait_active(image)
         assert image in openstack(
             lab, other, 'image', 'list', '-f', 'value', '-c', 'ID'
         )
@@ -207,6 +207,8 @@ def test_the_openstack_client_does_everything_at_every_site(
             image,
         )
         wait(lambda user=creator, i=image: user.show(i)['name'] == 'renamed')
+        # Glance writes the tags separately.
+        wait(lambda user=creator, i=image: 'two' in user.show(i)['tags'])
         shown = json.loads(
             openstack(lab, site, 'image', 'show', image, '-f', 'json')
         )
@@ -416,6 +418,7 @@ def test_p9_as_many_sites_hold_an_image_as_it_asks_for(lab, sites):
     image = sites[0].create(
         data=data_of(600_000, 31), geo_policy='replicas', geo_replicas='2'
     )
+    sites[2].wait_active(image)
 
     def places():
         return json.loads(
@@ -445,7 +448,11 @@ def test_image_show_lists_replicas_and_placement_reasons(lab, sites):
     rows = wait(
         lambda: (
             lambda found: (
-                found if found['rennes']['state'] == 'complete' else None
+                found
+                if found['paris']['state']
+                == found['rennes']['state']
+                == 'complete'
+                else None
             )
         )(
             {
@@ -456,10 +463,7 @@ def test_image_show_lists_replicas_and_placement_reasons(lab, sites):
             }
         )
     )
-    assert (
-        rows['paris']['state'] == 'complete'
-        and rows['nantes']['state'] == 'none'
-    )
+    assert rows['nantes']['state'] == 'none'
     assert rows['nantes']['placement'] == 'excluded'
     assert 'rennes' in rows['rennes']['reason']
 

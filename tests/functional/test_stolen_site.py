@@ -121,10 +121,16 @@ def test_p10_a_stolen_site_is_contained_and_reverted(lab, disk):
     for image in ordinary[1:]:
         assert thief.delete(image).status_code == 204
     wait(lambda: not any(c.show(i) for c in (core, edge) for i in ordinary))
-    assert {
-        (entry['kind'], entry['record'], entry['peer'])
-        for entry in geo_json(lab, CORE, 'quarantine', 'list')
-    } == {
+
+    def quarantined():
+        return {
+            (entry['kind'], entry['record'], entry['peer'])
+            for entry in geo_json(lab, CORE, 'quarantine', 'list')
+        }
+
+    # The deletions may have come through the edge, without the forged records.
+    wait(lambda: len(quarantined()) >= 3)
+    assert quarantined() == {
         ('unauthorized', key, STOLEN)
         for key in (f'image/{golden}', f'image/{secret}', f'site/{EDGE}')
     }
