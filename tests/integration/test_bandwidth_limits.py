@@ -261,7 +261,8 @@ def test_p6_a_tiny_limit_does_not_delay_pulls_over_other_links(
 
     wait(has_come, 120)
     fetches = agents.fetches_of(rennes)
-    assert fetches.is_running(limiter.saturating_images()['paris'])
+    # A link counts as saturated for only 5 s after each wait for bandwidth.
+    wait(lambda: fetches.is_running(limiter.saturating_images().get('paris')))
     assert len(fetches.running()) <= 3
     rennes.agent.transfers.traffic.set_limits(RateSchedule(), {})
     wait(lambda: not fetches, 120)

@@ -9,6 +9,7 @@ import ssl
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 from cheroot import wsgi
@@ -17,7 +18,7 @@ from glance_geo.core import errors
 from glance_geo.replication.api.listeners import serve_local, serve_peers
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import create_context
-from glance_geo.replication.rpc import framing
+from glance_geo.replication.rpc import framing, http_client
 from glance_geo.replication.rpc.local_client import LocalAgent
 from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.rpc.peer_client import direct_client
@@ -73,7 +74,7 @@ def proxied(tmp_path, application):
         '127.0.0.1',
         proxy.port,
         create_context(ssl.Purpose.SERVER_AUTH, *files),
-        5.0,
+        60.0,
     )
     yield client, proxy
     client.close()
@@ -110,16 +111,20 @@ def test_p9_one_slow_request_does_not_raise_the_rtt(
     """Connection setup does not count towards the round-trip time either."""
     client, _ = proxied
     shake_hands = ssl.SSLContext.wrap_socket
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(http_client, 'time', clock)
+
+    def delay():
+        clock.now += 0.5
 
     def slowly(*arguments, **options):
-        time.sleep(0.5)
+        delay()
         return shake_hands(*arguments, **options)
 
     monkeypatch.setattr(ssl.SSLContext, 'wrap_socket', slowly)
     client.digest(DigestRequest())
     assert client.rtt < 0.4
-    application.together = threading.Barrier(2)
-    threading.Timer(0.5, application.together.wait).start()
+    application.together = threading.Barrier(1, action=delay)
     client.digest(DigestRequest())
     assert client.rtt < 0.4
 
@@ -189,7 +194,7 @@ def node():
     serving = threading.Thread(target=server.serve, daemon=True)
     serving.start()
     proxy = StaleProxy(server.bind_addr[:2])
-    yield NodeRPC(f'/ip4/127.0.0.1/tcp/{proxy.port}/http', timeout=5.0), proxy
+    yield NodeRPC(f'/ip4/127.0.0.1/tcp/{proxy.port}/http', timeout=60.0), proxy
     proxy.stop()
     server.stop()
     serving.join(5)

@@ -243,9 +243,11 @@ def test_p9_expiry_warnings_are_logged_once_a_day(runtime, simulation, caplog):
 
 # -- connections --------------------------------------------------------------
 @pytest.mark.real_time
-def test_p5_notifications_and_pulls_use_one_connection(cloud):
-    paris, rennes = cloud
-    rennes.stop()
+def test_p5_notifications_and_pulls_use_one_connection(make_cloud):
+    (paris,) = cloud = make_cloud('paris')
+    # The agent of rennes never runs, because its connections would count too.
+    rennes = cloud.add('rennes')
+    paris.restart()
     client, admit = rennes.client(paris), ConnectionLimiter.admit_authenticated
     with mock.patch.object(
         ConnectionLimiter,

@@ -4,11 +4,13 @@ responds blocks nothing.
 """
 
 import socket
+import sys
 import threading
 from unittest import mock
 
 import pytest
 
+from glance_geo.replication.cluster.liveness import LivenessMonitor
 from glance_geo.replication.cluster.peers import Peer
 from glance_geo.replication.rpc import messages
 
@@ -76,12 +78,19 @@ def test_p3_five_hundred_peers_that_hang_take_few_threads(make_cloud):
         peers = [cloud.peers_option(), *(f'{s}@{address}' for s in hanging)]
         paris.restart(peers=','.join(peers))
         client = rennes.client(paris)
-        with mock.patch.object(Peer, 'schedule_probe') as probe:
+        # Background tasks schedule probes too, so record who does.
+        callers = []
+        with mock.patch.object(
+            Peer,
+            'schedule_probe',
+            lambda _: callers.append(sys._getframe(1).f_code),
+        ):
             for _ in range(10):
                 client.call(
                     messages.PROBE, messages.ProbeRequest(hanging[:64])
                 )
-        assert probe.call_count <= 2, 'a member could keep all threads busy'
+        probes = callers.count(LivenessMonitor.handle_probe.__code__)
+        assert 0 < probes <= 2, 'a member could keep all threads busy'
         paris.run('sync')
         for _ in range(5):
             rennes.images.create()

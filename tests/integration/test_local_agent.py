@@ -4,7 +4,7 @@
 import functools
 import os
 import socket
-import threading
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -96,7 +96,7 @@ def test_a_busy_agent_counts_as_running(tmp_path):
 
 @pytest.mark.parametrize('has_begun', [True, False])
 def test_p2_only_a_read_that_has_begun_waits_for_an_agent_that_never_ran(
-    tmp_path, has_begun
+    tmp_path, has_begun, monkeypatch
 ):
     class Source:
         ensure = staticmethod(lambda *_: {b'c': b'bytes'})
@@ -106,12 +106,12 @@ def test_p2_only_a_read_that_has_begun_waits_for_an_agent_that_never_ran(
         [local_messages.FETCH.bind(functools.partial(fetch, Source()))]
     )
     agent, serving = LocalAgent(path), []
-    # The first call makes the client, which takes long on a busy machine.
-    agent.changed()
-    starts = threading.Timer(
-        0.5, lambda: serving.append(serve_local(local, path))
+    # The agent starts when the client first waits for it.
+    clock = SimpleNamespace(
+        monotonic=time.monotonic,
+        sleep=lambda _: serving.append(serve_local(local, path)),
     )
-    starts.start()
+    monkeypatch.setattr('glance_geo.replication.rpc.local_client.time', clock)
     reading = ReadPosition('reader', 5, 9, 1, has_begun)
     try:
         if has_begun:
@@ -124,9 +124,10 @@ def test_p2_only_a_read_that_has_begun_waits_for_an_agent_that_never_ran(
         reading = reading._replace(has_begun=True)
         with pytest.raises(errors.ImageDataUnavailable):
             LocalAgent(f'{path}.none').ensure('i', b'm', [], reading=reading)
+        assert len(serving) == has_begun
     finally:
-        starts.join()
-        serving[0].stop()
+        for server in serving:
+            server.stop()
 
 
 def test_p2_the_timeout_starts_when_the_agent_exits(tmp_path, monkeypatch):

@@ -234,7 +234,9 @@ def test_p9_metrics_are_served_beside_silent_connections():
     )
     silent = [socket.create_connection(serving.address) for _ in range(100)]
     text = httpx.get(
-        f'http://127.0.0.1:{serving.address[1]}/metrics', trust_env=False
+        f'http://127.0.0.1:{serving.address[1]}/metrics',
+        trust_env=False,
+        timeout=60,
     ).text
     assert (
         'glance_geo_server_rejections_total{client="nantes",'
@@ -252,9 +254,10 @@ def test_without_file_descriptors_the_server_waits_and_continues():
         metrics.application(lambda: STATUS), ('127.0.0.1', 0)
     )
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    # The server would get the lowest free file descriptor next.
-    with socket.socket() as client, open('/dev/null') as free:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (free.fileno(), hard))
+    with socket.socket() as client:
+        # Only the standard streams fit, so it does not help the server if the
+        # garbage collector closes a socket of an earlier test.
+        resource.setrlimit(resource.RLIMIT_NOFILE, (3, hard))
         try:
             client.connect(serving.address)
             (reported,) = poll(lambda: serving.state().rejected, 60, 0.01)

@@ -84,6 +84,10 @@ class Peer:
                 list(stack.enter_context(self.post(route)).pieces)
         self.used.clear()
 
+    def set_timeout(self, seconds):
+        """Change the timeout, so that a short one does not apply to setup."""
+        self.transport._client._timeout = seconds
+
 
 @pytest.fixture
 def make_peer(tmp_path):
@@ -125,17 +129,23 @@ def test_p3_a_firewall_restart_is_noticed_before_the_timeout(
     assert peer.used == [4, 5]
 
 
-def test_p3_a_request_that_a_proxy_swallows_is_repeated(make_peer):
-    peer = make_peer(4.0)
+def test_p3_a_request_that_a_proxy_swallows_is_repeated(
+    make_peer, monkeypatch
+):
+    # Only the first attempt is meant to time out.
+    monkeypatch.setattr(http_client, '_REPETITION_SHARE', 30)
+    peer = make_peer()
     peer.fill_pools()
+    peer.set_timeout(2.0)
     peer.ignored += peer.connections
     assert peer.read() == b'hello'
     assert peer.used == [4]
 
 
 def test_a_request_is_repeated_only_once(make_peer, connect):
-    peer = make_peer(2.0)
+    peer = make_peer()
     peer.fill_pools()
+    peer.set_timeout(2.0)
     peer.response = b''
     with pytest.raises(TimeoutError):
         peer.read()

@@ -127,8 +127,15 @@ def test_writers_bypass_a_frozen_writer(path, holder):
     os.kill(holder.pid, signal.SIGSTOP)
     queue = WriteQueue(path, 0.2)
     assert not _has_a_turn(queue)
+
+    def is_stuck():
+        # The helper thread blocks on the lock only if it runs while a writer
+        # is still waiting.
+        assert not _has_a_turn(queue)
+        return queue._queues.get()._is_stuck(0.2)
+
     # Later writers do not wait for a queue that is known to be stuck.
-    until(lambda: queue._queues.get()._is_stuck(0.2))
+    until(is_stuck)
     queue._timeout = 3600
     queue._queues.get()._since -= 3601
     assert not _has_a_turn(queue)
