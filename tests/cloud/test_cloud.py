@@ -12,14 +12,14 @@ both_times = pytest.mark.parametrize('real_time', [False, True])
 def test_p3_a_disconnected_site_serves_what_it_stores(
     make_cloud, rng, real_time
 ):
-    cloud = make_cloud(
-        edge=['nantes'], real_time=real_time, read_stall_timeout=1
-    )
+    cloud = make_cloud(edge=['nantes'], real_time=real_time)
     paris, _, nantes = cloud
     data = rng.randbytes(300_000)
     cached, remote = (paris.images.create(d) for d in (data, data[::-1]))
     cloud.sync()
     assert nantes.images.download(cached) == data
+    # The short timeout must apply only to the download that has to fail.
+    nantes.restart(read_stall_timeout=1)
     cloud.isolate(nantes)
     assert nantes.images.download(cached) == data
     with pytest.raises(RequestFailed, match='HTTP 503'):

@@ -5,6 +5,7 @@ The data API returns a clear 503, loses no acknowledged write, and recovers
 without a restart when the backend returns.
 """
 
+import contextlib
 import os
 import socket
 import sqlite3
@@ -20,6 +21,7 @@ from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db import api
 from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.redis import scripts
+from glance_geo.db.backends.riak import nodes
 from glance_geo.db.records.record_store import RecordStore
 from tests.riak import RiakCluster
 from tests.support import servers
@@ -37,7 +39,7 @@ def server():
 
 @pytest.fixture
 def data_api(server):
-    instance = api.load(f'{server.url}?timeout=0.5')
+    instance = api.load(f'{server.url}?timeout=60')
     yield instance
     instance.close()
 
@@ -52,10 +54,11 @@ def assert_unavailable(call, *arguments):
 
 def test_a_paused_redis_is_503_until_it_resumes(server, data_api):
     data_api.image_create(ADMIN, image(1))
-    server.pause()
-    assert_unavailable(data_api.image_get, ADMIN, image(1)['id'])
-    server.resume()
-    assert data_api.image_get(ADMIN, image(1)['id'])
+    with contextlib.closing(api.load(f'{server.url}?timeout=2')) as reader:
+        server.pause()
+        assert_unavailable(reader.image_get, ADMIN, image(1)['id'])
+        server.resume()
+        assert reader.image_get(ADMIN, image(1)['id'])
 
 
 def test_index_scan_of_redis_is_paged(server, data_api, monkeypatch):
@@ -172,15 +175,15 @@ def test_p4_restarted_redis_gets_a_new_incarnation(server):
 def test_p1_with_wait_every_acknowledged_write_survives_a_failover():
     group = servers.RedisUnderSentinel()
     try:
-        data_api = api.load(f'{group.url}?timeout=1')
+        data_api = api.load(f'{group.url}?timeout=10')
         for number in range(50):
             data_api.image_create(ADMIN, image(number))
         incarnation = data_api.records.replication.incarnation
-        group.master.kill()
+        group.kill_master()
 
         def opened():
             try:
-                return api.load(f'{group.url}?timeout=1&wait_replicas=0')
+                return api.load(f'{group.url}?wait_replicas=0')
             except errors.BackendUnavailable:
                 return None
 
@@ -311,8 +314,15 @@ class Silent:
         self.port = self.socket.getsockname()[1]
 
 
-def test_paused_riak_node_is_skipped_and_then_avoided():
-    silent = Silent()
+def test_paused_riak_node_is_skipped_and_then_avoided(monkeypatch):
+    silent, create_node = Silent(), nodes.RiakNode
+
+    def with_patience(host, port, timeout, *rest):
+        # Only the paused node may time out, however busy the machine is.
+        timeout = timeout if port == silent.port else 60
+        return create_node(host, port, timeout, *rest)
+
+    monkeypatch.setattr(nodes, 'RiakNode', with_patience)
     with RiakCluster() as riak:
         address = riak.url(options='timeout=0.2').removeprefix('riak://')
         store = RecordStore(
@@ -329,7 +339,7 @@ def test_paused_riak_node_is_skipped_and_then_avoided():
 
 def test_a_riak_node_that_goes_away_is_503_until_it_is_back():
     with RiakCluster() as riak:
-        data_api = api.load(riak.url(options='timeout=0.2'))
+        data_api = api.load(riak.url())
         data_api.image_create(ADMIN, image(1))
         riak.kill(0)
         with pytest.raises(webob.exc.HTTPServiceUnavailable) as caught:

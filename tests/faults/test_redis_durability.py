@@ -140,10 +140,10 @@ def test_p1_a_failover_to_a_node_configured_otherwise_is_noticed_at_once(
 ):
     monkeypatch.setattr(durability, 'CHECK_SECONDS', 3600)
     with running('sentinel') as group:
-        data_api = api.load(f'{group.url}?timeout=1&wait_replicas=0')
+        data_api = api.load(f'{group.url}?wait_replicas=0')
         data_api.image_create(ADMIN, image(1))
         group.replica.client().config_set('appendfsync', 'no')
-        group.master.kill()
+        group.kill_master()
 
         def refused():
             with pytest.raises(webob.exc.HTTPServiceUnavailable) as caught:

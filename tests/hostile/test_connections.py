@@ -29,12 +29,11 @@ from tests.hostile import malicious_clients as attacks
 from tests.hostile.malicious_clients import is_connected, tls_context
 from tests.support.chunks import IMAGE
 
-# Short limits, so that stalled connections are closed quickly.
-SHORT = Limits(
-    handshake_timeout=0.3,
-    request_timeout=0.3,
-    pace=MinimumRatePolicy(grace=0.3, min_rate=200_000),
-)
+# Short limits, so that stalled connections are closed quickly. Each shortens
+# one phase, because a busy machine can delay the phases before it.
+SHORT_HANDSHAKE = Limits(handshake_timeout=0.3)
+SHORT_REQUEST = Limits(request_timeout=0.3)
+SHORT_RESPONSE = Limits(pace=MinimumRatePolicy(grace=0.3, min_rate=200_000))
 
 
 @pytest.fixture
@@ -79,7 +78,9 @@ def is_idle(node):
 
 
 def test_p6_honest_sites_progress_during_attacks(start, rng):
-    cloud, paris, tls = start(Limits(), 'rennes')
+    # The attacks must outlast the work of the honest sites.
+    limits = Limits(handshake_timeout=120, request_timeout=120)
+    cloud, paris, tls = start(limits, 'rennes')
     *_, rennes = cloud
     # More metadata than the network buffers can hold.
     for _ in range(100):
@@ -112,19 +113,19 @@ def test_p6_honest_sites_progress_during_attacks(start, rng):
 
 
 @pytest.mark.parametrize(
-    'attack, client, reason',
+    'attack, limits, client, reason',
     [
-        (attacks.silent, '127.0.0.1', HANDSHAKE),
-        (attacks.half_handshake, '127.0.0.1', HANDSHAKE),
-        (attacks.plain, '127.0.0.1', 'TLS: HTTP_REQUEST'),
-        (attacks.body, 'nantes', SLOW_REQUEST),
-        (attacks.block, 'nantes', SLOW_READER),
+        (attacks.silent, SHORT_HANDSHAKE, '127.0.0.1', HANDSHAKE),
+        (attacks.half_handshake, SHORT_HANDSHAKE, '127.0.0.1', HANDSHAKE),
+        (attacks.plain, Limits(), '127.0.0.1', 'TLS: HTTP_REQUEST'),
+        (attacks.body, SHORT_REQUEST, 'nantes', SLOW_REQUEST),
+        (attacks.block, SHORT_RESPONSE, 'nantes', SLOW_READER),
     ],
 )
 def test_stalled_and_trickling_connections_are_closed(
-    start, opened, attack, client, reason
+    start, opened, attack, limits, client, reason
 ):
-    cloud, paris, tls = start(SHORT)
+    cloud, paris, tls = start(limits)
     stalled, trickling = (opened(attack(tls, paris)) for _ in range(2))
     opened(attacks.Dripper(trickling, takes=attack is attacks.block))
     cloud.wait_for(
@@ -137,7 +138,7 @@ def test_unfinished_headers_are_closed_after_the_idle_timeout(
     start, opened, monkeypatch
 ):
     monkeypatch.setattr(listeners, 'IDLE_SECONDS', 0.1)
-    cloud, paris, tls = start(SHORT, peer_timeout=1)
+    cloud, paris, tls = start(Limits(), peer_timeout=1)
     idle, header = (
         opened(a(tls, paris)) for a in (attacks.idle, attacks.header)
     )
@@ -145,10 +146,16 @@ def test_unfinished_headers_are_closed_after_the_idle_timeout(
     cloud.wait_for(lambda: not (is_connected(idle) or is_connected(header)))
 
 
-def test_p6_a_link_that_becomes_slow_is_no_slow_reader(start, opened):
+def test_p6_a_link_that_becomes_slow_is_no_slow_reader(
+    start, opened, monkeypatch
+):
     """Data that the kernel buffered while the link was fast drains slowly."""
     pace = MinimumRatePolicy(grace=0.5, min_rate=100_000)
     _, paris, tls = start(Limits(pace=pace))
+    # The server's clock advances only by the reader's intended pauses.
+    loop = paris.agent._servers['peers']._server.loop
+    now = loop.time()
+    monkeypatch.setattr(loop, 'time', lambda: now)
     connected = opened(attacks.idle(tls, paris))
     connected.sendall(attacks.block_request(paris) * 12)
     for size, seconds, count in ((100_000, 0.01, 50), (8_000, 0.02, 120)):
@@ -159,6 +166,7 @@ def test_p6_a_link_that_becomes_slow_is_no_slow_reader(start, opened):
                 assert got, 'it was cut off'
                 left -= got
             time.sleep(seconds)
+            now += seconds
     assert not reasons(paris, 'nantes')
 
 
@@ -178,7 +186,7 @@ def hold_calls(monkeypatch, owner, name):
 def test_p9_a_client_that_disconnects_is_not_reported(
     start, opened, monkeypatch
 ):
-    cloud, paris, tls = start(SHORT)
+    cloud, paris, tls = start(SHORT_RESPONSE)
     gate, _ = hold_calls(monkeypatch, paris.agent._store, 'view')
     with attacks.block(tls, paris):
         cloud.wait_for(lambda: server(paris).thread_pools['data'].running)

@@ -130,7 +130,8 @@ class RedisUnderSentinel:
             'SENTINEL', 'MONITOR', 'geo', '127.0.0.1', self.master.port, 1
         )
         for name, value in (
-            ('down-after-milliseconds', 1500),
+            # A master that is only descheduled must not be replaced.
+            ('down-after-milliseconds', 60_000),
             ('failover-timeout', 3000),
         ):
             client.execute_command('SENTINEL', 'SET', 'geo', name, value)
@@ -148,6 +149,13 @@ class RedisUnderSentinel:
         until(
             lambda: client.execute_command('SENTINEL', 'REPLICAS', 'geo'),
             what='the Sentinel knows the replica',
+        )
+
+    def kill_master(self):
+        """Kill the master, and make the Sentinel start a failover soon."""
+        self.master.kill()
+        self.sentinel.client().execute_command(
+            'SENTINEL', 'SET', 'geo', 'down-after-milliseconds', 1500
         )
 
     @property
