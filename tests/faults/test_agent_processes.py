@@ -13,7 +13,7 @@ pytestmark = pytest.mark.real_time
 def test_p1_a_killed_agent_resumes_its_downloads(make_cloud, rng):
     cloud = make_cloud('paris', 'rennes')
     paris, rennes = cloud
-    rennes.spawn(transfer_rate='4M')
+    rennes.spawn(transfer_rate='1M')
     data = rng.randbytes(24 * MB)
     image = paris.images.create(data, geo_policy='everywhere')
     cloud.sync()
@@ -56,14 +56,14 @@ def test_p3_a_site_survives_a_suspended_and_a_killed_node(
         return SiteInfo.from_record(rennes.records.get('site', 'paris'))
 
     cloud.wait_for(lambda: len(paris().nodes) == 2)
-    assert paris().node == first.name
+    cloud.wait_for(lambda: paris().node == first.name)
     first.suspend()
     cloud.wait_for(lambda: paris().node == second.name)
     first.resume()
     cloud.wait_for(lambda: first.status().nodes[first.name].state == 'running')
     second.kill()
     cloud.wait_for(lambda: paris().node == first.name)
-    assert first.status().nodes[second.name].state == 'down'
+    cloud.wait_for(lambda: first.status().nodes[second.name].state == 'down')
     assert rennes.images.download(image) == b'data'
     first.run('node', 'remove', second.name)
     cloud.wait_for(lambda: list(first.status().nodes) == [first.name])

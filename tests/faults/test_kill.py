@@ -72,15 +72,23 @@ def read(client, image):
         return client.read(image).raise_for_status().content
 
 
+def is_current(client, image, name):
+    """Return whether a site has an image's acknowledged status and name."""
+    details = client.show(image)
+    return (
+        details is not None
+        and details['status'] == 'active'
+        # A kill may have come after a write and before its answer.
+        and details['name'] in (name, 'renamed' + name[1:])
+    )
+
+
 def check(lab, acknowledged):
     """Everything acknowledged is there, at both sites, byte for byte."""
     for site in SITES:
         client = Client(lab, site)
         for image, (name, data) in list(acknowledged.items()):
-            details = wait(lambda c=client, i=image: c.show(i), 60)
-            assert details['status'] == 'active'
-            # A kill may have come after a write and before its answer.
-            assert details['name'] in (name, 'renamed' + name[1:])
+            wait(lambda c=client, i=image, n=name: is_current(c, i, n), 60)
             assert wait(lambda c=client, i=image: read(c, i), 60) == data
 
 

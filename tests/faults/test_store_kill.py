@@ -37,6 +37,7 @@ class Workers:
         self._directory, self._rng = directory, rng
         self.acknowledged, self.deleted, self.bad = {}, set(), []
         self._out, self._in = os.pipe()
+        self._drained = threading.Semaphore(0)
         threading.Thread(target=self._listen, daemon=True).start()
         self._running = [
             (role, self._start(role)) for role in storeworkers.ROLES
@@ -68,8 +69,15 @@ class Workers:
                     )
                 elif kind == 'del':
                     self.deleted.add(image)
+                elif kind == 'drain':
+                    self._drained.release()
                 else:
                     self.bad.append(line)
+
+    def drain(self):
+        """Wait until all reports that were sent so far have been read."""
+        os.write(self._in, b'drain -\n')
+        assert self._drained.acquire(timeout=60)
 
     def kill_one(self):
         place = self._rng.randrange(len(self._running))
@@ -82,6 +90,7 @@ class Workers:
         for _, process in self._running:
             process.kill()
             process.join()
+        self.drain()
         os.close(self._in)
         # Closes the copies of the pipe that killed workers never picked up.
         multiprocessing.resource_sharer.stop()
@@ -124,8 +133,9 @@ def test_p1_p8_kills_of_everything_that_uses_the_store(tmp_path, rng, kills):
     try:
         for number in range(kills):
             # Ensure enough writes between kills, even on a busy machine.
+            # Each of the two writers may be about to delete one image.
             deadline = time.monotonic() + 60
-            while len(workers.expected()) <= number / 8:
+            while len(workers.expected()) <= number / 8 + 2:
                 assert time.monotonic() < deadline and not workers.bad
                 time.sleep(0.01)
             # The random instant is what this test is about.
@@ -235,7 +245,7 @@ def test_p1_power_cuts_lose_nothing_acknowledged(disk, rng, cuts):
             # starts before the cut.
             expected = workers.expected()
             after = disk.after_a_cut()
-            time.sleep(0.2)  # drain deletion reports from the pipe
+            workers.drain()
             expected = {
                 image: entry
                 for image, entry in expected.items()
