@@ -242,9 +242,10 @@ class Credentials:
             return False
         if state.content != content:
             return False  # the files changed again while loading
-        self._state = state
         self.server.replace(state.server)
         self.client.replace(state.client)
+        # Last, so that the status shows only certificates that are in use.
+        self._state = state
         LOG.info(
             'Loaded new certificates: the certificate of %s/%s expires on '
             '%s; trusted CAs: %s',
