@@ -149,6 +149,14 @@ class Source:
         is_near = self.rank is SourceRank.SAME_SITE
         return is_near or self.blocks is None or number in self.blocks
 
+    def offers(self, number: int) -> bool:
+        """Return True if other sources can leave a block to this one."""
+        return (
+            self.is_member
+            and not self.is_limited
+            and number not in self.referred
+        )
+
     def back_off(self, now: float) -> None:
         """Prefer other sources, for a time that doubles with each failure."""
         delay = _BACKOFF_SECONDS * 2 ** min(self.failures, 16)
@@ -535,7 +543,7 @@ class Schedule:
                 is_on_time = (
                     now - demand.download.swarm_delivered_at
                     < self.links[source.node].seconds
-                ) or any(s.is_member and s not in asked for s in sources)
+                ) or any(s.offers(number) and s not in asked for s in sources)
                 if choice.defers_to_swarm(
                     source, number, None if is_on_time else late_at(source)
                 ):
