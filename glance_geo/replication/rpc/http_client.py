@@ -27,7 +27,7 @@ from glance_geo.replication.rpc.limits import MinimumRatePolicy, TimeAllowance
 _KEEPALIVE_SECONDS = 60.0
 _BUFFER_BYTES = 64 * 1024
 # A piece of a body is complete at this size, or after this time.
-_PIECE_BYTES, _PIECE_SECONDS = 512 * 1024, 0.02
+_PIECE_BYTES, _PIECE_SECONDS = 512 * 1024, 0.1
 # The TLS library may already hold this much of the data that is awaited.
 _TLS_RECORD_BYTES = 16 * 1024
 # Limits headers, interim responses and trailers, which the caller never sees.
@@ -146,7 +146,8 @@ class Exchange(io.RawIOBase):
         sock.settimeout(
             _PIECE_SECONDS if isinstance(self.response.length, int) else 0.0
         )
-        until = time.monotonic() + _PIECE_SECONDS
+        started_at = time.monotonic()
+        until = started_at + _PIECE_SECONDS
         # If the connection has failed, the next read fails too.
         with contextlib.suppress(OSError):
             try:
@@ -157,7 +158,9 @@ class Exchange(io.RawIOBase):
                     filled += (count := sock.recv_into(buffer[filled:]))
             finally:
                 _wake_after(sock, 1)
-        self._allowance.record_wait(0.0, filled - first)
+        self._allowance.record_wait(
+            time.monotonic() - started_at, filled - first
+        )
         self.received += filled
         return filled
 
