@@ -722,10 +722,15 @@ class Schedule:
                 receiver = download.receivers.get(number)
                 if receiver == source.node or receiver not in working:
                     source.poll_at = now + _POLL_SECONDS
+                    # The response then also lists the earlier blocks, in case
+                    # their requests become late.
+                    first = min(
+                        filter(blocks.is_data, demand.wanted), default=number
+                    )
                     return Request(
                         download,
                         source,
-                        number,
+                        first,
                         set(),
                         demand.priority,
                         now,
