@@ -317,12 +317,12 @@ class Silent:
 def test_paused_riak_node_is_skipped_and_then_avoided(monkeypatch):
     silent, create_node = Silent(), nodes.RiakNode
 
-    def with_patience(host, port, timeout, *rest):
+    def create_with_timeout(host, port, timeout, *rest):
         # Only the paused node may time out, however busy the machine is.
         timeout = timeout if port == silent.port else 60
         return create_node(host, port, timeout, *rest)
 
-    monkeypatch.setattr(nodes, 'RiakNode', with_patience)
+    monkeypatch.setattr(nodes, 'RiakNode', create_with_timeout)
     with RiakCluster() as riak:
         address = riak.url(options='timeout=0.2').removeprefix('riak://')
         store = RecordStore(

@@ -24,7 +24,7 @@ NAME = bytes(32)
 SHORT = MinimumRatePolicy(grace=0.3, min_rate=5000, limit=1.5)
 _TIMEOUT = 0.5
 # For responses that must be rejected for their content, not for their pace.
-_PATIENT = {'timeout': 30, 'pace': MinimumRatePolicy()}
+_LONG_LIMITS = {'timeout': 30, 'pace': MinimumRatePolicy()}
 # Above the response size limit, and below the expanded size of a bomb.
 _MEMORY = 48 << 20
 
@@ -97,14 +97,14 @@ def test_p7_unrequested_encoding_is_not_decompressed(ask):
 @pytest.mark.parametrize('call', ['records', 'states'])
 def test_p7_flood_of_empty_frames_is_rejected(ask, call):
     with pytest.raises(errors.PeerMisbehaved):
-        CALLS[call](ask(malicious_servers.empty_frames, **_PATIENT))
+        CALLS[call](ask(malicious_servers.empty_frames, **_LONG_LIMITS))
 
 
 def test_p7_a_manifest_does_not_raise_the_size_limit_of_a_block(ask):
     """The 64 segments of one block may claim a megabyte each."""
     size, received = 64 << 20, []
     with pytest.raises(errors.PeerMisbehaved, match='too long'):
-        ask(malicious_servers.endless_body, **_PATIENT).block(
+        ask(malicious_servers.endless_body, **_LONG_LIMITS).block(
             BlockRequest(IMAGE, NAME, 0), size, received.append
         )
     assert sum(received) < size / 4
