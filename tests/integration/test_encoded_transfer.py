@@ -259,6 +259,15 @@ def test_p5_a_delta_crosses_once_to_a_site_with_two_nodes(
     assert network.bytes[paris.site, first.site] - before < 0.01 * len(new)
 
 
+def test_p6_the_read_ahead_of_a_range_comes_stored(cloud, rng, monkeypatch):
+    _, rennes, _ = cloud
+    upload(cloud, old := disk(rng, 12 << 20), rennes)
+    image = upload(cloud, new := update(rng, old, 0.1), geo_fill='never')
+    exchanges = record_exchanges(cloud, monkeypatch)
+    assert rennes.images.download(image, 1, len(new) - 2) == new[1:-1]
+    assert exchanges and not any(e.response.encoded for e in exchanges)
+
+
 # -- waiting and backpressure -------------------------------------------------
 def test_a_busy_sender_does_not_delay_an_image_with_2_mib_clusters(
     cloud, encoders, old, new

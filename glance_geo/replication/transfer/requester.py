@@ -210,7 +210,9 @@ class BlockRequester:
             source.peer.site
         ):
             return EncodingMode.SMALLEST
-        return EncodingMode.AUTO if request.has_slot else EncodingMode.STORED
+        if request.has_slot and request.priority is not Priority.BOOT:
+            return EncodingMode.AUTO
+        return EncodingMode.STORED
 
     def _receive(
         self,
