@@ -17,6 +17,7 @@ from glance_geo.core.images.qcow2 import Span
 
 CHUNKS = 64
 AVERAGE_BYTES = CHUNKS * chunker.AVERAGE
+"""The typical uncompressed size of a block."""
 ROOT_LIST, SEGMENT_LIST, FIRST_CHUNK_LIST = range(3)
 """The numbers of the lists. Segment n has ``FIRST_CHUNK_LIST + n``."""
 MAX_ROOT_BYTES = 8 * 1024 * 1024

@@ -39,8 +39,8 @@ _MIN_WINDOW, _MAX_WINDOW, _URGENT_CONNECTIONS = 2, 10, 2
 # The window grows while requests take fewer round trips than the first number,
 # and shrinks while they take more than the second.
 _FEW_ROUND_TRIPS, _MANY_ROUND_TRIPS = 8, 16
-# Few requests fill a short link, and more would only compete for the CPU. The
-# window may exceed that number by one for each such part of the round trip.
+# Four requests fill a link with a short round trip, and more would only
+# compete for the CPU. Each 15 ms of round-trip time allows one more request.
 _SHORT_LINK_WINDOW, _RTT_PER_REQUEST = 4, 0.015
 # The work of both nodes for a block, which counts as part of a round trip.
 _WORK_SECONDS = 0.002
@@ -50,7 +50,7 @@ _MAX_BACKGROUND_REQUESTS = 32
 _MAX_REQUESTS_PER_SOURCE = 16
 _MIN_RESPONSE_BYTES = 64 * 1024
 # The decoders' queue must outlast a stored block, and a longer one only delays
-# readers. It gains a slot for each such time that a block spends on the link.
+# readers. It has two slots, and one more for each 60 ms that a block takes.
 _MIN_SLOTS, _SLOT_SECONDS = 2, 0.06
 # The duration of a smaller response says little about the link.
 _TIMED_BYTES = 256 * 1024
@@ -150,7 +150,9 @@ class Source:
         return is_near or self.blocks is None or number in self.blocks
 
     def offers(self, number: int) -> bool:
-        """Return True if other sources can leave a block to this one."""
+        """Return True if a block should come from this member of the swarm
+        rather than from a complete replica.
+        """
         return (
             self.is_member
             and not self.is_limited

@@ -445,7 +445,8 @@ class PeerSync:
 
         :param news: version vector of the announced writes, or None if unknown
         """
-        # In this order, so that an exchange that is ending sees the pull.
+        # Request the pull first. An exchange that is just ending then sees it,
+        # and does not leave the task in the queue of the hanging peers.
         self.pull_soon(news)
         if not self.peer.is_unresponsive:
             self.task.run_under(self._context.responsive_limit)
