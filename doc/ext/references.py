@@ -70,6 +70,10 @@ class CommandsByTopic(_Generated):
         yield _heading('Global options')
         yield '::'
         yield textwrap.indent(overview.GLOBAL_OPTIONS, '  ')
+        yield '.. _output-options:'
+        yield _heading('Output options')
+        yield 'Every command that prints a result accepts these options::'
+        yield textwrap.indent(overview.OUTPUT_OPTIONS, '  ')
         for topic, names in overview.TOPICS.items():
             yield _heading(topic)
             for name in names:

@@ -8,8 +8,8 @@ formats the result.
   (glance-geo-agent) and ``configuration`` (reading glance-api.conf)
 - Arguments and output: ``arguments``, ``overview`` (the list of commands),
   ``output`` (base classes), ``cells`` (value formatting), ``console``
-  (errors), ``confirmation``, ``progress_bars``, ``screen`` and
-  ``status_summary``
+  (errors), ``confirmation``, ``progress_bars``, ``screen``,
+  ``status_summary`` and ``status_details``
 - Monitoring commands: ``agent_status``, ``check``, ``config_check`` and
   ``links``
 - Image commands: ``images``, ``prefetch``, ``eviction``, ``transfers``,

@@ -4,7 +4,12 @@
 import dataclasses
 
 from glance_geo.assembly import local
-from glance_geo.cmd import output, progress_bars, status_summary
+from glance_geo.cmd import (
+    output,
+    progress_bars,
+    status_details,
+    status_summary,
+)
 from glance_geo.conf import references
 from glance_geo.core import health
 from glance_geo.operations import agents
@@ -14,15 +19,25 @@ class Status(output.ShowOne):
     """Show the health of this node and its peers.
 
     The summary fits on one screen. It lists the problems that need attention,
-    the main figures of this node, and the state of the peer sites. Use -f json
-    for the complete status of the agent, or -c for single fields of that
-    status.
+    the main figures of this node, and the state of the peer sites. With
+    --long, it also names the affected images, records and sites, and gives the
+    reasons.
 
     The exit status does not depend on the health. For monitoring, use
     "glance-geo check".
     """
 
-    examples = ('status', 'status -f json', 'status -c tombstones')
+    examples = ('status', 'status --long')
+
+    def get_parser(self, prog_name):
+        parser = super().get_parser(prog_name)
+        parser.add_argument(
+            '--long',
+            action='store_true',
+            help='Also show the details of each problem, the certificate, and '
+            'the maintenance of the chunk store',
+        )
+        return parser
 
     def take_action(self, parsed_args):
         self._conf = self.app.configuration(with_glance=False)
@@ -43,6 +58,11 @@ class Status(output.ShowOne):
             ),
         ]
         self.app.stdout.write(status_summary.format_summary(status, problems))
+        self.app.stdout.write(
+            status_details.format_details(status)
+            if parsed_args.long
+            else 'Run "glance-geo status --long" for details.\n'
+        )
         return 0
 
 

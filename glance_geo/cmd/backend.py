@@ -20,7 +20,7 @@ class BackendVerify(output.Lister):
     examples = (
         'backend verify',
         'backend verify --url riak://10.0.1.1,10.0.2.1,10.0.3.1',
-        'backend verify --max-latency 50 -f json',
+        'backend verify --max-latency 50',
     )
 
     def get_parser(self, prog_name):

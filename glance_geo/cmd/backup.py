@@ -241,8 +241,7 @@ def _format_warnings(result):
         yield (
             f'The backup does not cover the data of '
             f'{format_count(len(not_covered), "image")} '
-            f'({format_names(result.not_covered)}). "-f json" lists all of '
-            f'them.'
+            f'({", ".join(result.not_covered)}).'
         )
     if result.lost_packs:
         packs = format_count(len(result.lost_packs), 'pack')

@@ -15,7 +15,7 @@ class Check(output.ShowOne):
     or data may be lost. An agent that does not respond gives status 2.
     """
 
-    examples = ('check', 'check -f json')
+    examples = ('check',)
 
     @property
     def formatter_default(self):

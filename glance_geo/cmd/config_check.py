@@ -26,7 +26,7 @@ class ConfigCheck(output.Lister):
 
     examples = (
         'config check',
-        '--config-file /etc/glance/glance-api.conf.new config check -f json',
+        '--config-file /etc/glance/glance-api.conf.new config check',
     )
     empty_message = 'The configuration has no problems.'
 

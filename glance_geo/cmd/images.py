@@ -229,8 +229,7 @@ class ImageShow(output.Lister):
     "none".
 
     Transferred is the amount of data that the site received for the image. The
-    lines below the table give errors and the reasons for the placement. Use -f
-    json for more detail.
+    lines below the table give errors and the reasons for the placement.
     """
 
     examples = ('image show ubuntu-26.04', 'image show ubuntu-26.04 --watch')

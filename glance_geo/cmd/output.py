@@ -22,6 +22,7 @@ from glance_geo.cmd.console import format_error, printable
 _NOTE_WIDTH = 100
 _MAX_NAMES = 10
 _EXAMPLES_HEADING = 'examples:'
+_OUTPUT_OPTIONS = '-f FORMAT, -c COLUMN and others: see "glance-geo --help"'
 _ESCAPING_FORMATS = ('json', 'yaml')
 _USAGE_ERROR = 2
 
@@ -149,6 +150,18 @@ def use_plain_errors(parser: Any) -> None:
     parser.error = exit_with_error
 
 
+def _hide_output_options(parser: Any) -> None:
+    """Replace the help of cliff's output options with one line."""
+    # The first two groups are argparse's own.
+    for number, group in enumerate(parser._action_groups[2:]):
+        group.title = 'output options'
+        group.description = None if number else _OUTPUT_OPTIONS
+        for action in group._group_actions:
+            action.help = argparse.SUPPRESS
+    # Python 3.11 cannot wrap a usage line that has a hidden exclusive group.
+    parser._mutually_exclusive_groups.clear()
+
+
 class Command(command.Command):
     """Base class of all ``glance-geo`` commands.
 
@@ -164,6 +177,7 @@ class Command(command.Command):
         parser = super().get_parser(prog_name)
         parser.formatter_class = _HelpFormatter
         use_plain_errors(parser)
+        _hide_output_options(parser)
         return parser
 
     def get_epilog(self) -> str:

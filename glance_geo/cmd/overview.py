@@ -132,11 +132,27 @@ GLOBAL_OPTIONS = """\
   --version            Show the version of glance-geo
   -h, --help           Show this list, or the help of the given command
 """
+OUTPUT_OPTIONS = """\
+  -f, --format FORMAT  table, or for scripts: json, yaml, value, csv (lists) or
+                       shell (single results). These have the raw values.
+  -c, --column COLUMN  Show only this column; can be given more than once
+  --sort-column COLUMN Sort a list by this column; can be given more than once
+  --sort-ascending, --sort-descending
+                       Set the direction of the sort
+  --max-width N        Wrap a table at N characters
+  --fit-width          Wrap a table at the width of the terminal
+  --print-empty        Print the headings of an empty table
+  --noindent           With json, print one line
+  --quote MODE         With csv, quote all, minimal, none or nonnumeric values
+  --prefix PREFIX      With shell, add this prefix to the variable names
+  --variable NAME      With shell, print only this variable
+"""
 _FOOTER = f"""\
 Options:
 {GLOBAL_OPTIONS}
+Output options, which follow the command:
+{OUTPUT_OPTIONS}
 Run "glance-geo COMMAND --help" for the arguments and examples of a command.
-Add "-f json" to a command for complete, machine-readable output.
 """
 _BUILT_IN_SUMMARIES = {
     'complete': 'Print a command completion script for bash',

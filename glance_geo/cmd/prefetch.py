@@ -479,4 +479,4 @@ def _format_notes(prefetches):
     notes = list(dict.fromkeys(notes))
     yield from notes[:_MAX_NOTES]
     if len(notes) > _MAX_NOTES:
-        yield f'and {len(notes) - _MAX_NOTES} more: see -f json'
+        yield f'and {len(notes) - _MAX_NOTES} more: select fewer to see them'

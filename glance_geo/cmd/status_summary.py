@@ -20,20 +20,20 @@ from glance_geo.core.status import (
     StoreStatus,
 )
 
-MAX_LINES = 23
-"""The height of the summary. The prompt takes the last of 24 lines."""
+MAX_LINES = 22
+"""The height of the summary. A hint and the prompt take the rest of 24 lines.
+"""
 
 _WIDTH = 79
 _MAX_PROBLEM_LINES = 7
 _MAX_LINES_PER_PROBLEM = 3
 _PEER_HEADINGS = ('Peer', 'State', 'RTT', 'Last sync')
-_FOOTER = 'Run "glance-geo status -f json" for all details.'
 
 
 def format_summary(
     status: AgentStatus, problems: Sequence[health.HealthFinding]
 ) -> str:
-    """Return the summary of an agent's status, in at most 23 lines.
+    """Return the summary of an agent's status, in at most 22 lines.
 
     :param problems: the node's health problems, the most severe first
     """
@@ -43,8 +43,8 @@ def format_summary(
         *(f'{label:<13}{text}' for label, text in _format_figures(status)),
         '',
     ]
-    lines += _format_peers(status, MAX_LINES - len(lines) - 1)
-    return ''.join(f'{printable(line)}\n' for line in (*lines, _FOOTER))
+    lines += _format_peers(status, MAX_LINES - len(lines))
+    return ''.join(f'{printable(line)}\n' for line in lines)
 
 
 def _format_health(problems: Sequence[health.HealthFinding]) -> list[str]:
@@ -78,7 +78,7 @@ def _format_figures(status: AgentStatus) -> Iterator[tuple[str, str]]:
     yield 'Node', f'{status.node}, release {status.release}, up {uptime}'
     yield 'Role', status.roles.get(status.site, '-')
     yield 'Chunk store', _format_store(status.store)
-    yield 'Pulls', _format_pulls(status)
+    yield 'Downloads', _format_pulls(status)
     yield 'Replicas', _format_replicas(status)
     conflicts = format_count(status.conflicts, 'conflict')
     quarantined = format_count(len(status.quarantined), 'quarantined record')

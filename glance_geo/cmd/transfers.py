@@ -66,7 +66,7 @@ class TransferList(output.Lister):
 
     Rate Limit is the bandwidth limit that currently applies in each direction,
     or "-" if there is no limit. Received and Sent count the image data of this
-    node since its agent started. Use -f json for more detail.
+    node since its agent started.
     """
 
     examples = ('transfer list', 'transfer list --failed')

@@ -392,13 +392,14 @@ def _check_image_data(status: AgentStatus) -> Iterator[HealthFinding]:
         yield HealthFinding(
             Level.WARNING,
             f'{too_large} images that are required at this site do not fit '
-            'in the free space (see "glance-geo status -f json")',
+            'in the free space (see "glance-geo transfer list --failed")',
         )
     if status.pulls_failing:
         yield HealthFinding(
             Level.WARNING,
             f'{status.pulls_failing} images that are required at this '
-            'site cannot be downloaded (see "glance-geo status -f json")',
+            'site cannot be downloaded (see "glance-geo transfer list '
+            '--failed")',
         )
     if status.prefetches_late:
         yield HealthFinding(
@@ -410,11 +411,12 @@ def _check_image_data(status: AgentStatus) -> Iterator[HealthFinding]:
         yield HealthFinding(
             Level.WARNING,
             f'the data of {len(status.not_freed)} deleted images could '
-            'not be removed from their stores',
+            'not be removed from their stores (see "glance-geo status '
+            '--long")',
         )
     if status.not_materialized:
         yield HealthFinding(
             Level.WARNING,
             f'{len(status.not_materialized)} images could not be copied '
-            "into this site's site-local stores",
+            'into a site-local store (see "glance-geo status --long")',
         )

@@ -119,6 +119,16 @@ def read_forbidden_error(
     )
 
 
+def describe_record(key: str) -> str:
+    """Return the name by which tables and messages refer to a record.
+
+    This is the record's key, such as ``image/ID``, except for replica reports,
+    whose stored kind ``holding`` means nothing to operators.
+    """
+    kind, _, name = key.partition('/')
+    return f'replica-report/{name}' if kind == 'holding' else key
+
+
 def shorten(text: str, max_length: int = ERROR_MAXIMUM) -> str:
     """Reduce a text to one printable line of at most ``max_length``
     characters, so that it can be sent to other sites.

@@ -323,8 +323,7 @@ def collect_garbage(agent: AgentCalls) -> StoreGCResult:
     if not result.pop('ran'):
         raise errors.StoreUnusable(
             'another garbage collection or compaction did not finish within '
-            'a minute: run the command again later; "glance-geo status -f '
-            'json" shows what is running'
+            'a minute: run the command again later'
         )
     return StoreGCResult(result, result['blocked'], result.get('kept', {}))
 

@@ -32,6 +32,7 @@ def test_each_help_has_examples_that_parse():
         command, name = entry.load()(None, None), entry.name.replace('_', ' ')
         parser = command.get_parser(name)
         assert command.examples, name
+        assert '--max-width' not in parser.format_help()
         for example in command.examples:
             assert f'\n  openstack {example}\n' in parser.format_help()
             assert example.startswith(name)

@@ -207,6 +207,18 @@ def test_the_status_fits_on_one_screen_for_any_cloud(status, alive, down):
     assert not down or listed[0].startswith('site-z')
 
 
+def test_the_long_status_names_what_the_summary_counts(status):
+    status['peers'][0] = make_peer('rennes', reachable=False)
+    status['unreadable'] = {'holding/a.paris': 'bad checksum\x1b[2J'}
+    status['workers'] = [{'name': 'gc', 'error': 'disk full'}, {'name': 'ok'}]
+    sections = run(agent_status.Status, '--long')[1].split('\n\n')
+    assert sections[3:6] == [
+        'Failing tasks\n  gc: disk full',
+        'Peer errors\n  rennes: timed out',
+        'Unreadable records\n  replica-report/a.paris: bad checksum?[2J',
+    ]
+
+
 def test_json_keeps_the_complete_status(status):
     _, text = run(agent_status.Status, '-f', 'json')
     fields = json.loads(text)
@@ -266,6 +278,9 @@ def test_a_command_has_a_summary_a_description_and_argument_help(name):
     assert re.match(r'[A-Z][^\n]+\.\n\n +\w', command_class.__doc__)
     parser = command_class(App(), None).get_parser(name)
     assert all(action.help for action in parser._actions)
+    assert 'formatter' not in parser.format_help()
+    for option in parser._option_string_actions:
+        assert option in parser.format_help() + overview.OUTPUT_OPTIONS
 
 
 @pytest.mark.parametrize(

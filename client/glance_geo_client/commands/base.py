@@ -12,6 +12,8 @@ from osc_lib.command import command
 from glance_geo_client import cells, terminal
 from glance_geo_client.api import Api, Document
 
+_OUTPUT_OPTIONS = '-f FORMAT, -c COLUMN and others, as in other commands'
+
 
 class Column(NamedTuple):
     """A table column: its heading, its JSON key and its formatting
@@ -21,6 +23,18 @@ class Column(NamedTuple):
     heading: str
     key: str
     formatter: Callable[[Any], str] = cells.format_value
+
+
+def _hide_output_options(parser: Any) -> None:
+    """Replace the help of cliff's output options with one line."""
+    # The first two groups are argparse's own.
+    for number, group in enumerate(parser._action_groups[2:]):
+        group.title = 'output options'
+        group.description = None if number else _OUTPUT_OPTIONS
+        for action in group._group_actions:
+            action.help = argparse.SUPPRESS
+    # Python 3.11 cannot wrap a usage line that has a hidden exclusive group.
+    parser._mutually_exclusive_groups.clear()
 
 
 class Command(command.Command):
@@ -49,6 +63,7 @@ class Command(command.Command):
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.formatter_class = argparse.RawDescriptionHelpFormatter
+        _hide_output_options(parser)
         self.add_arguments(parser)
         return parser
 
