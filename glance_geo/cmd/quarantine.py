@@ -5,12 +5,13 @@ from glance_geo.assembly import metadata
 from glance_geo.cmd import cells, confirmation, output
 from glance_geo.cmd.output import Column
 from glance_geo.core import units
+from glance_geo.core.user_messages import describe_record
 from glance_geo.operations import quarantine
 
 _QUARANTINE_COLUMNS = (
     'ID',
     'Kind',
-    'Record',
+    Column('Record', 'record', describe_record),
     'Peer',
     Column('Quarantined', 'quarantined_at', cells.relative_time),
     'Reason',
@@ -140,4 +141,5 @@ class QuarantineDiscard(
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
         entry = quarantine.discard(records, parsed_args.id)
-        return ('Discarded', 'Kind'), (entry.key, entry.kind)
+        key = cells.Cell(entry.key, describe_record)
+        return ('Discarded', 'Kind'), (key, entry.kind)

@@ -10,11 +10,12 @@ from glance_geo.cmd.output import Column, format_count
 from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.core import site_names, units
 from glance_geo.core.records import limits
+from glance_geo.core.user_messages import describe_record
 from glance_geo.operations import site_revert
 from glance_geo.operations.live_data import LiveDataFinder
 
 _COLUMNS = (
-    'Record',
+    Column('Record', 'record', describe_record),
     'Name',
     Column('Received', 'received_at', cells.relative_time),
     'Outcome',
@@ -151,10 +152,10 @@ def _format_notes(site, report):
         )
     for row in report.records:
         if row.error:
-            key = cells.Cell(row.key).human_readable()
+            key = cells.Cell(row.key, describe_record).human_readable()
             yield f'Cannot revert {key}: {row.error}.'
         elif row.trashed_as:
-            key = cells.Cell(row.key).human_readable()
+            key = cells.Cell(row.key, describe_record).human_readable()
             yield (
                 f'The data that site {site} uploaded to {key} is not trusted, '
                 f'so the revert moves it to the trash as {row.trashed_as}. '

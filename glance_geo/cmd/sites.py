@@ -10,7 +10,7 @@ from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import agent_options, options
 from glance_geo.core import errors, site_names, topology
 from glance_geo.core.roles import Role
-from glance_geo.core.user_messages import shorten
+from glance_geo.core.user_messages import describe_record, shorten
 from glance_geo.operations import sites
 
 
@@ -119,9 +119,9 @@ class SiteRetire(confirmation.DestructiveCommand):
         self.report(
             *_format_lost_replicas(site, lost_replicas),
             *(
-                f'Only site {site} vouched for site {name}. Site {local_site} '
-                f'now vouches for it. If you do not recognize site {name}, '
-                f'retire it too.'
+                f'Only site {site} had admitted site {name}. Site '
+                f'{local_site} has now admitted it too. If you do not '
+                f'recognize site {name}, retire it too.'
                 for name in adopted_sites
             ),
             sites.describe_rejoin(records, site),
@@ -360,8 +360,8 @@ def _format_omissions(result, source, export_path):
         )
     for key in result.unreadable:
         yield (
-            f'Record {key} cannot be read at site {source}. It will be '
-            f'replicated from another site, if one has it.'
+            f'Record {describe_record(key)} cannot be read at site {source}. '
+            'It will be replicated from another site, if one has it.'
         )
     if result.unseen:
         yield (

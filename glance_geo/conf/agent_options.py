@@ -119,13 +119,22 @@ agent_opts = [
     cfg.StrOpt(
         'geo_fill',
         default=policy.DEFAULT_FILL,
-        choices=policy.FILLS,
+        choices=[
+            ('never', 'Keep only the data that was read.'),
+            (
+                'read',
+                'Download the rest after an interrupted read of the complete '
+                'image.',
+            ),
+            (
+                'always',
+                'Download the rest after any read, including a read of a byte '
+                'range by a booting guest.',
+            ),
+        ],
         mutable=True,
         help='Whether to download the rest of a partially read image in the '
-        'background. ``never``: keep only the data that was read. ``read``: '
-        'download the rest after an interrupted read of the complete image. '
-        '``always``: also after a read of a byte range, such as by a '
-        'booting guest. The download starts when no client is reading the '
+        'background. The download starts when no client is reading the '
         'image, and never evicts other replicas. The image property '
         '``geo_fill`` overrides this option.',
     ),

@@ -45,14 +45,25 @@ transfer_opts = [
     cfg.StrOpt(
         'transfer_encoding',
         default=EncodingMode.AUTO.value,
-        choices=[mode.value for mode in EncodingMode],
+        choices=[
+            (
+                EncodingMode.AUTO.value,
+                'Use compressed blocks and deltas if they are ready, and this '
+                'node decodes them as fast as they arrive.',
+            ),
+            (
+                EncodingMode.SMALLEST.value,
+                'Wait for compressed blocks and deltas, even if the download '
+                'takes longer. Use this on a link that is billed by volume.',
+            ),
+            (
+                EncodingMode.STORED.value,
+                'Download chunks as they are stored, which uses the least CPU '
+                'time.',
+            ),
+        ],
         help='The form in which this node downloads image data from other '
-        'sites. ``auto``: take compressed blocks and deltas if they are '
-        'ready and this node decodes them as fast as they arrive. '
-        '``smallest``: wait for them, even if a download takes longer, for a '
-        'link that is billed by volume. '
-        '``stored``: take chunks as they are stored, which uses the least '
-        'CPU time.',
+        'sites.',
     ),
     cfg.IntOpt(
         'transfer_cache_size',

@@ -280,8 +280,12 @@ _CHECKS = (
     ('conformance', 'Sort and page a list', _check_lists),
     ('conformance', 'Hide and share an image', _check_sharing),
     ('conformance', 'Delete an image', _check_deletion),
-    ('concurrency', 'Update one image at once', _check_concurrent_updates),
-    ('concurrency', 'Create one ID at once', _check_concurrent_creation),
+    (
+        'concurrency',
+        'Update one image concurrently',
+        _check_concurrent_updates,
+    ),
+    ('concurrency', 'Create one ID concurrently', _check_concurrent_creation),
 )
 
 

@@ -316,7 +316,7 @@ def _make_data_loss_error(
     lost.
     """
     return errors.ConfigurationInvalid(
-        f"this node's {part_name} does not descend from the one in the "
+        f"this node's {part_name} is not a later version of the one in the "
         f'backup of {previous.made} in {directory}: it was lost or rolled '
         'back. The backup was kept: restore it with "glance-geo backup '
         'restore", or use another directory'

@@ -30,6 +30,7 @@ from glance_geo.core.records.quarantine import (
 )
 from glance_geo.core.records.record import Record, Unreadable
 from glance_geo.core.records.resolution import resolved_values, visible_content
+from glance_geo.core.user_messages import describe_record
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 
@@ -145,15 +146,15 @@ def restore(records: RecordStore, id: str) -> Record:
     record, values = record_of(entry), values_of(entry)
     if record is None or values is None:
         raise errors.RecordInvalid(
-            f'cannot restore {entry.key} because it is unreadable '
-            f'({entry.reason}); run "glance-geo audit" to fetch it if another '
-            'site has it'
+            f'cannot restore {describe_record(entry.key)} because it is '
+            f'unreadable ({entry.reason}); run "glance-geo audit" to fetch '
+            'it if another site has it'
         )
     validation.check_record(record)
     if index_terms.deletion_time(record) is not None:
         raise errors.RecordInvalid(
-            f'cannot restore {entry.key}: the quarantined record is a '
-            'deletion marker, so there is nothing to restore'
+            f'cannot restore {describe_record(entry.key)}: the quarantined '
+            'record is a deletion marker, so there is nothing to restore'
         )
     target, extra = _choose_target(records, record)
 
@@ -252,11 +253,11 @@ def suggest_action(entry: QuarantineEntry) -> str:
     entry.
     """
     if entry.kind == UNREADABLE:
-        return 'audit, or discard'
+        return 'run "glance-geo audit", or discard the entry'
     if entry.kind == UNAUTHORIZED:
         return 'check whether the peer is compromised, then discard'
     if entry.kind == REFUSED:
         return 'discard, to ignore it from now on'
     if entry.kind in (PRUNED, UNDONE):
-        return 'show, set the needed values again, then discard'
+        return 'show the entry, set the needed values again, then discard it'
     return 'restore, or discard' if values_of(entry) else 'discard'

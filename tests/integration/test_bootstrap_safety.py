@@ -47,7 +47,7 @@ def test_p1_a_failed_download_changes_nothing(cloud):
         assert bootstrap(nantes, paris).status == 1
     paris.tamper.clear()
     paris.records.replication.writer.renew('a test')
-    assert 'older copy' in bootstrap(nantes, paris).messages
+    assert 'is outdated' in bootstrap(nantes, paris).messages
     paris.records.rollbacks.mark_caught_up()
     (nantes.data / 'unseen.geo').write_text('precious')
     assert 'move it away' in bootstrap(nantes, paris).messages

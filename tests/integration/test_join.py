@@ -55,7 +55,7 @@ def test_an_invited_site_is_a_member_beyond_its_inviters_retirement(
     assert lyon.images.download(image) == b'data'
     assert rennes.status().zones['lyon'] == 'us'
     result = rennes.attempt('site', 'retire', 'paris', '--force')
-    assert 'Only site paris vouched for site lyon' in result.messages
+    assert 'Only site paris had admitted site lyon' in result.messages
     cloud.sleep(60)
     wait_until_connected(cloud, rennes, lyon)
 

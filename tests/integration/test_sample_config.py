@@ -29,6 +29,11 @@ def test_the_sample_is_up_to_date(tmp_path):
     ), 'run "make config"'
 
 
+def test_the_sample_describes_every_choice():
+    sample = (ROOT / 'etc' / 'glance-geo-site.conf.sample').read_text()
+    assert 'Possible values' in sample and 'No description' not in sample
+
+
 def test_drivers_options_can_share_a_group():
     """glance_store registers them in one group if stores are not named."""
     from glance_store import backend

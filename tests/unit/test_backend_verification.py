@@ -90,7 +90,7 @@ def test_a_wrong_order_fails_the_list_check():
 
 def test_a_lost_update_fails_the_concurrency_check():
     failed = failures(scratch(LosesUpdates()))
-    assert 'lost properties' in failed['Update one image at once']
+    assert 'lost properties' in failed['Update one image concurrently']
 
 
 def test_an_outage_is_reported_with_its_cause():

@@ -152,8 +152,8 @@ def link_obstacle(fetch: Fetch, links: ThrottledLinks) -> Obstacle | None:
     site = fetch.sources[0]
     return Obstacle(
         ReplicaState.WAITING,
-        f'the pull of image {fetch.image} is deferred: image {links[site]} is '
-        f'using the link to site {site}',
+        f'the download of image {fetch.image} is deferred: image '
+        f'{links[site]} is using the link to site {site}',
         f'waiting for image {links[site]}',
     )
 

@@ -18,6 +18,7 @@ from glance_geo.core.records.record import (
     Unavailable,
     Unreadable,
 )
+from glance_geo.core.user_messages import describe_record
 from glance_geo.db.records import incarnations, index_terms
 from glance_geo.db.records.local_state import LocalStateStore, load_round
 from glance_geo.db.records.lookups import KeyLookups
@@ -105,8 +106,8 @@ class RecordEntries:
         record, *displaced = incarnations.decode(entry)
         if record.key != key:
             raise errors.RecordCorrupt(
-                f'the value stored for {key} is corrupt: it belongs to a '
-                f'different key, {record.key}'
+                f'the value stored for {describe_record(key)} is corrupt: it '
+                f'belongs to a different key, {describe_record(record.key)}'
             )
         if sum(map(len, entry.values)) > codec.MAX_RECORD_BYTES:
             self.large.add(key)
@@ -127,11 +128,12 @@ class RecordEntries:
             record = self.state(key, entry)
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
             raise type(error)(
-                f'{key.replace("/", " ", 1)}: {error}'
+                f'{describe_record(key).replace("/", " ", 1)}: {error}'
             ) from error
         if record.sealed:
             raise errors.RecordTooNew(
-                f'{key.replace("/", " ", 1)} was written by a newer release '
+                f'{describe_record(key).replace("/", " ", 1)} was written by '
+                'a newer release '
                 f'({", ".join(codec.unknown_parts(record))}); upgrade site '
                 f'{self.site} to read it'
             )
@@ -247,7 +249,10 @@ class RecordEntries:
         """Add a record to ``unreadable``, and log a new reason."""
         if self.unreadable.get(key) != reason:
             LOG.error(
-                'Cannot read record %s at site %s: %s', key, self.site, reason
+                'Cannot read record %s at site %s: %s',
+                describe_record(key),
+                self.site,
+                reason,
             )
         self.unreadable[key] = reason
 

@@ -21,7 +21,7 @@ from glance_geo.disk import ownership
 
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
-_UPDATE_ACTIVITY = 'Updating the fence file (the last write sequence number)'
+_UPDATE_ACTIVITY = 'Recording the last write in fence_dir'
 
 DEFAULT_DIRECTORY = '/run/glance-geo'
 _SHARED_MEMORY = '/dev/shm'  # noqa: S108, we own our subdirectory
@@ -148,10 +148,9 @@ class Fence:
             self._files.append(self._boot_file)
         except OSError as error:
             LOG.warning(
-                'No usable directory for the fence file, which detects '
-                'metadata rollbacks (%s): set [glance_geo] fence_dir to a '
-                'directory on a tmpfs. Until then this process starts a new '
-                'incarnation for its writes',
+                'Cannot use fence_dir, which detects that the metadata was '
+                'restored (%s): set [glance_geo] fence_dir to a directory '
+                'on a tmpfs. Until then this process uses a new writer ID',
                 error,
             )
 

@@ -27,7 +27,7 @@ from glance_geo.core.records.quarantine import (
     QuarantineEntry,
 )
 from glance_geo.core.records.record import Context, includes
-from glance_geo.core.user_messages import shorten
+from glance_geo.core.user_messages import describe_record, shorten
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.local_state import LocalStateStore, unpack, wall_ms
 
@@ -149,7 +149,7 @@ class QuarantineStore:
         INCIDENTS.failed(
             f'Record quarantined at site {self._site}'
             + (f', from site {peer}' if peer else ''),
-            f'{shorten(key)}: {shorten(reason)}',
+            f'{shorten(describe_record(key))}: {shorten(reason)}',
             logging.ERROR,
         )
         max_bytes = (

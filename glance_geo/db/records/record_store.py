@@ -41,6 +41,7 @@ from glance_geo.core.records.record import (
     write,
 )
 from glance_geo.core.roles import Role
+from glance_geo.core.user_messages import describe_record
 from glance_geo.db.records import incarnations
 from glance_geo.db.records.audit import RecordAuditor
 from glance_geo.db.records.entries import RecordEntries, key_of
@@ -366,8 +367,8 @@ class RecordStore(RecordEntries):
                 self._after_write(present, stored, changes)
                 return stored
         raise errors.BackendUnavailable(
-            f'cannot write {key}: {_ATTEMPTS} attempts conflicted with '
-            'concurrent writers'
+            f'cannot write {describe_record(key)}: {_ATTEMPTS} attempts '
+            'conflicted with concurrent writers'
         )
 
     def _check_write(
@@ -580,8 +581,8 @@ class RecordStore(RecordEntries):
             except errors.StaleToken:
                 continue
         raise errors.BackendUnavailable(
-            f'cannot merge {incoming.key}: {_ATTEMPTS} attempts conflicted '
-            'with concurrent writers'
+            f'cannot merge {describe_record(incoming.key)}: {_ATTEMPTS} '
+            'attempts conflicted with concurrent writers'
         )
 
     def _resolve(
@@ -615,10 +616,11 @@ class RecordStore(RecordEntries):
                 continue
             if len(merged.context) > validation.INCARNATIONS_MAXIMUM:
                 raise errors.RecordInvalid(
-                    f'cannot merge the received record {key}: it would '
-                    f'contain writes from {len(merged.context)} writers '
-                    '(sites, counted again after each restore), which '
-                    f'exceeds the limit of {validation.INCARNATIONS_MAXIMUM}'
+                    'cannot merge the received record '
+                    f'{describe_record(key)}: it would contain writes from '
+                    f'{len(merged.context)} writers (sites, counted again '
+                    'after each restore), which exceeds the limit of '
+                    f'{validation.INCARNATIONS_MAXIMUM}'
                 )
             if merged.is_marker and previous is not None:
                 self.gc.quarantine_if_live(previous)
@@ -680,7 +682,7 @@ class RecordStore(RecordEntries):
         except (errors.StaleToken, errors.BackendUnavailable) as error:
             # The read has succeeded, and the next read retries the write.
             LOG.info(
-                'Cannot store the merged siblings of %s; the next read will '
+                'Cannot store the merged versions of %s; the next read will '
                 'retry: %s',
                 record.key,
                 error,

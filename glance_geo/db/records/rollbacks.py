@@ -42,10 +42,11 @@ def _describe_rollback(
 ) -> str:
     """Describe a peer's evidence of a rollback, as a clause for a message."""
     if name not in seen or name == pruned_key(incarnation_site(name)):
-        return 'has seen a later incarnation of this site'
+        return 'has writes of this site that are missing here'
     return (
-        f'has seen write {vectors.gapless(seen[name])} of this site, but the '
-        f'last local write is {vectors.gapless(local_vector.get(name, 0))}'
+        'has writes of this site that are missing here (numbers '
+        f'{vectors.gapless(local_vector.get(name, 0)) + 1} to '
+        f'{vectors.gapless(seen[name])})'
     )
 
 
@@ -156,8 +157,8 @@ class RollbackDetector:
             ahead = vectors.gapless(number) - local_counter
             if ahead >= _AHEAD_MAXIMUM:
                 LOG.warning(
-                    'Ignoring an implausible claim of write %d of '
-                    'incarnation %s: the last local write is %d',
+                    'Ignoring an implausible claim of write %d with writer '
+                    'ID %s: the last local write is %d',
                     number,
                     name,
                     local_counter,
@@ -271,7 +272,7 @@ class RollbackDetector:
         reason = _describe_rollback(seen, local_vector, name)
         LOG.warning(
             'The metadata may have been restored from a backup: site %s %s '
-            '(incarnation %s)',
+            '(writer ID %s)',
             peer,
             reason,
             name,

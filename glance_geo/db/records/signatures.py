@@ -169,7 +169,7 @@ class RecordSignatures:
             return
         if site in state.context:
             raise errors.RecordUnauthorized(
-                'the record has a write without a valid incarnation'
+                'the record has a write without a valid writer ID'
             )
         if denial := authority.record_denial(state, site):
             raise errors.RecordUnauthorized(denial)

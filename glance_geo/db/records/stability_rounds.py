@@ -120,7 +120,8 @@ class StabilityTracker:
             return {self._site, *self._members()}
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
             INCIDENTS.failed(
-                'Listing the member sites for a stability round', error
+                'Listing the member sites for tombstone garbage collection',
+                error,
             )
             return set()
 
@@ -328,7 +329,7 @@ class StabilityTracker:
             return list(self._records.sites())
         except (errors.RecordCorrupt, errors.RecordTooNew) as error:
             INCIDENTS.failed(
-                'Reading the site records to seal ended incarnations',
+                'Reading the site records to remove unused writer IDs',
                 error,
                 logging.ERROR,
             )
@@ -350,8 +351,8 @@ class StabilityTracker:
         }
         if sealed:
             LOG.info(
-                'Site %s has received all surviving writes of the ended '
-                'incarnations %s',
+                'Site %s has received all remaining writes of the former '
+                'writer IDs %s',
                 self._site,
                 ', '.join(sealed),
             )

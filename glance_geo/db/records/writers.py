@@ -79,8 +79,8 @@ class NumberingWriter:
             except errors.BackendUnavailable as error:
                 # Reads must still work if the backend is not writable.
                 LOG.error(
-                    'Metadata writes are rejected until a new incarnation '
-                    '(writer name) can be stored: %s',
+                    'Metadata writes are rejected because the metadata '
+                    'backend cannot be initialized for writing: %s',
                     error,
                 )
                 return
@@ -155,17 +155,15 @@ class NumberingWriter:
             stale_reason = stored.stale_reason if stored else ''
             if lost and self._needs_catch_up():
                 stale_reason = (
-                    f'the last stored write has number {last}, but number '
-                    f'{fenced} was already issued'
+                    'its latest writes are missing from the metadata, which '
+                    'was probably restored from a backup'
                 )
             if self._put(stored, entry, generation, stale_reason) and lost:
                 LOG.warning(
-                    'Site %s: the metadata is an older copy: the last '
-                    'stored write has number %d, but number %d was already '
-                    'issued',
+                    'The metadata of site %s was lost or restored from a '
+                    "backup, and lacks the site's latest writes. They will "
+                    'be copied from other sites that have them',
                     self._site,
-                    last,
-                    fenced,
                 )
                 # Skip ahead, so that a second rollback is also detected.
                 self._backend.skip(fenced)
@@ -331,7 +329,7 @@ class NumberingWriter:
             self.refresh()  # another process may have caught up
         if self._identity.blocks_writes:
             raise errors.SiteStale(
-                f'site {self._site} has an older copy of its metadata '
+                f'site {self._site} has outdated metadata '
                 f'({self._identity.stale_reason}) and is read-only until it '
                 'has caught up with another site. If no other site is '
                 'reachable, run "glance-geo site resume" to allow writes'
@@ -408,8 +406,8 @@ class NumberingWriter:
                 record = codec.decode(entry.values[0], entry.stamp)
             except (errors.RecordCorrupt, errors.RecordTooNew) as error:
                 LOG.error(
-                    'Cannot renumber the writes of record %s after a '
-                    'rollback: %s',
+                    'Cannot prepare record %s for replication after the '
+                    'metadata was restored: %s',
                     key,
                     error,
                 )

@@ -106,11 +106,11 @@ def _find_conflict(record: Record, site: str) -> str | None:
     if owner in (None, site) or has_adopted_replica(record, site):
         return None
     state = (
-        'has deleted an image with this id, and ids are never reused'
+        'has deleted an image with this ID, and IDs are never reused'
         if record.is_marker or values.get('deletion')
-        else 'has an image with this id and a different or missing hash'
+        else 'has an image with this ID and a different or missing hash'
     )
-    return f'site {owner} {state}; upload the old copy under a new id'
+    return f'site {owner} {state}; upload the old copy under a new ID'
 
 
 def _make_nonce(record: Record) -> str:

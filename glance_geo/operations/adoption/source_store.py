@@ -227,8 +227,8 @@ def _select_images(
         record = records.get('image', image)
         if record is None:
             raise errors.ConfigurationInvalid(
-                f'site {records.site} has no image with the id {image}; '
-                '"glance-geo image list" shows the ids'
+                f'site {records.site} has no image with the ID {image}; '
+                '"glance-geo image list" shows the IDs'
             )
         yield record
 

@@ -43,10 +43,18 @@ from glance_geo.replication.sync.index_check import PeriodicIndexCheck
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
+_ACTIVITIES = {
+    local_messages.FETCH.path: 'Downloading the data',
+    local_messages.STALL.path: 'Checking the sources',
+    local_messages.WIDEN_PLACEMENT.path: 'Changing the placement',
+    local_messages.CLAIM_HOME.path: 'Becoming the home site',
+    local_messages.SEEDED.path: 'Registering the replica',
+}
+
 
 def _activity_name(path: str, image: str) -> str:
     """Return the name under which a request from glance-api is logged."""
-    return f'{path.strip("/").capitalize()} for glance-api, image {image}'
+    return f'{_ACTIVITIES.get(path, "Reading the status")} of image {image}'
 
 
 class LocalServer:

@@ -217,7 +217,7 @@ class RecordHandlers:
         replication = self._records.replication
         if replication.stale_reason and not replication.is_resumed:
             raise errors.SiteStale(
-                f'the metadata of site {self._site} is an older copy '
+                f'the metadata of site {self._site} is outdated '
                 f'({replication.stale_reason}), so no site can be '
                 'reinitialized from it: use another site, or wait until '
                 'this one has caught up. If no other site has metadata, run '

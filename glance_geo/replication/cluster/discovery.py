@@ -160,7 +160,7 @@ class Discovery:
         )
         for site in new[: max(0, free_slots)]:
             LOG.info(
-                'Discovered site %s at %s, vouched for by site %s',
+                'Discovered site %s at %s, admitted by site %s',
                 site,
                 selected[site],
                 trusted[site],

@@ -83,7 +83,11 @@ def record_lister(
         try:
             return list(records.list_complete(kind))
         except errors.BackendUnavailable as error:
-            LOG.warning('Some %s records may be overlooked: %s', kind, error)
+            LOG.warning(
+                'Continuing with an incomplete list of %s records: %s',
+                kind,
+                error,
+            )
             return records.list(kind)
 
     return list_available if force else records.list_strict

@@ -42,7 +42,9 @@ class Timekeeper:
             self._store(observed_time.START_US)
         elif self._is_disputed():
             self._incidents.failed(
-                _WORK, "paused, because most peers dispute this node's clock"
+                _WORK,
+                "paused, because this node's clock differs from that of "
+                'most peers',
             )
         else:
             self._incidents.succeeded(_WORK)

@@ -327,7 +327,7 @@ def remove_replaced_ca(directory: Path, force: bool = False) -> None:
     if affected_sites and not force:
         raise errors.ConfigurationInvalid(
             f'cannot remove the replaced CA: {", ".join(affected_sites)} '
-            'would be locked out, because the replaced CA signed the latest '
+            'would be rejected, because the replaced CA signed the latest '
             'certificate of each. Renew these certificates with "glance-geo '
             'keys renew", or use --force if no such site exists any more'
         )

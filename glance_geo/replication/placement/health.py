@@ -425,7 +425,7 @@ def _reason(
 ) -> str:
     """Return a short reason why a site has no healthy replica."""
     if dead_seconds is not None:
-        return 'site is dead'
+        return 'site has been unreachable for too long'
     pull = _pull(timed)
     state = str(pull.state)
     error = pull.error

@@ -161,7 +161,7 @@ def widen(
             or not may_store(present)
         ):
             raise errors.PeerRefused(
-                f'site {caller} may not widen the placement of image '
+                f'site {caller} may not allow more sites to store image '
                 f'{request.image}'
             )
         return {**request.changes, authority.REQUESTED_BY: caller}

@@ -327,8 +327,9 @@ class ChunkBackend(ImageController, ReplicaBackend):
             if first := self._sources.awaited_node(image_info, manifest):
                 return self._find_pause(image_info, manifest) or Obstacle(
                     ReplicaState.WAITING,
-                    f'the pull of image {image_info.image} is deferred: node '
-                    f'{first} fetches it first for all nodes of this site',
+                    f'the download of image {image_info.image} is deferred: '
+                    f'node {first} fetches it first for all nodes of this '
+                    'site',
                     f'waiting for node {first} to fetch the image first',
                 )
             return self._sources.reachable_sites(image_info, manifest)
@@ -569,8 +570,8 @@ class ChunkBackend(ImageController, ReplicaBackend):
                 'Checking for disk pressure',
                 self.maintenance.check_disk_pressure,
             ),
-            ('Retrying pulls that lacked space', self._check_space),
-            ('Scheduling fills of partially read images', self._check_reads),
+            ('Retrying downloads that lacked space', self._check_space),
+            ('Completing partially read images', self._check_reads),
         ):
             self._poller.attempt(step, work)
         return _POLL_SECONDS

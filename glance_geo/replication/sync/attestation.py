@@ -365,8 +365,8 @@ class ClaimVerifier:
             return False
         self.refuted[name] = (
             'the peer claims to have all writes of site '
-            f'{incarnation_site(name)} up to its incarnation {order}, but '
-            f'that site still writes under its incarnation {present}'
+            f'{incarnation_site(name)} up to its writer ID {order}, but that '
+            f'site still uses the writer ID {present}'
         )
         return True
 

@@ -142,7 +142,7 @@ class Paging:
         if count < max(1, framing.PAGE // _MIN_PAGE_DIVISOR):
             raise errors.PeerMisbehaved(
                 f'site {self._source.site} sends almost empty pages of '
-                'records, so the pull was aborted'
+                'records, so the synchronization was aborted'
             )
         self._check(through, marked)
         self._through, self._continuation = through, {'marked': marked}
@@ -158,7 +158,7 @@ class Paging:
         if not advances:
             raise errors.PeerMisbehaved(
                 f'site {self._source.site} keeps sending the same page of '
-                'records, so the pull was aborted'
+                'records, so the synchronization was aborted'
             )
 
     def covered(self) -> Context:
@@ -516,8 +516,8 @@ def _report_unknown_incarnations(
         records.quarantine.add(
             REFUSED,
             'vector',
-            "the peer's version vector lists more incarnations than the "
-            'sites can have',
+            "the peer's version vector lists more writer IDs than the sites "
+            'can have',
             b'',
             peer,
         )

@@ -243,7 +243,8 @@ class BlockRequester:
                     not message.relays or waited > _RELAY_SECONDS
                 ):
                     raise errors.PeerRefused(
-                        f'{exchange.source.peer.label} postpones a block'
+                        f'{exchange.source.peer.label} did not prepare the '
+                        'requested data in time'
                     )
             except errors.PeerBusy:
                 if waited > _BUSY_SECONDS:
