@@ -140,7 +140,7 @@ def request_images(
     skipped: list[SkippedPrefetch] = []
     requested_any = False
     for image_info in map(read_image_info, images):
-        excluded = list(_find_excluded(records, image_info, sites))
+        excluded = list(find_excluded(records, image_info, sites))
         skipped += excluded
         allowed = {*sites} - {skip.site for skip in excluded}
         if allowed:
@@ -156,9 +156,10 @@ def request_images(
     return skipped
 
 
-def _find_excluded(
+def find_excluded(
     records: RecordReader, image_info: ImageInfo, sites: Iterable[str]
 ) -> Iterator[SkippedPrefetch]:
+    """Yield the sites to which an image cannot be prefetched, and why."""
     placement = Placement(records, image_info)
     for site in sites:
         decision = placement.at(site)

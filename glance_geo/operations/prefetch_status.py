@@ -3,6 +3,7 @@
 completion.
 """
 
+import contextlib
 import dataclasses
 import math
 import time
@@ -25,6 +26,7 @@ from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import prefetch
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.records.record import Record
+from glance_geo.core.replicas import lookup
 from glance_geo.core.replicas import progress as image_progress
 from glance_geo.core.replicas.model import (
     Replica,
@@ -32,13 +34,19 @@ from glance_geo.core.replicas.model import (
     decode_reports,
 )
 from glance_geo.operations.prefetch import list_requests
+from glance_geo.replication.placement.availability import has_all_data
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.rpc import local_messages
+from glance_geo.replication.rpc.messages import Empty
 
 # Maximum number of images for which live progress is requested from the agent.
 _MAX_LIVE_QUERIES = 8
 _POLL_SECONDS = 1.0
 _NO_DATA = 'the image has no data yet, and is downloaded after its upload'
+_LOST = (
+    'no site reports a complete replica of the image: restore it from a '
+    'backup, or store it with "glance-geo prefetch --from-file"'
+)
 
 
 def _now() -> int:
@@ -57,7 +65,8 @@ class PrefetchStatus:
         microseconds since 1970; None if unknown
     :ivar is_unreachable: the site is unreachable, so the progress may be out
         of date
-    :ivar has_data: the image's upload is complete
+    :ivar has_data: False if the image's upload is not complete, or if no site
+        has the data any more
     """
 
     image: str
@@ -156,6 +165,52 @@ def get_status(
         if (images is None or row.image in images)
         and (sites is None or row.site in sites)
     ], agent_error
+
+
+def read_reports(
+    records: RecordReader, image_info: ImageInfo
+) -> list[Replica] | None:
+    """Return the member sites' replica reports of an image, or None if one of
+    them is unreadable.
+    """
+    nodes = replica_status.members(records, ()).values()
+    timed, unknown = lookup.read_available_reports(
+        records, image_info, [node for site in nodes for node in site]
+    )
+    return None if unknown else [each.report for each in timed]
+
+
+def mark_lost(
+    records: RecordReader,
+    agent: AgentCalls,
+    statuses: Sequence[PrefetchStatus],
+) -> Sequence[PrefetchStatus]:
+    """Add an error to the requests for images whose data no site has.
+
+    The agent must have found the image unavailable for a minute, because a new
+    image can arrive before its first report. A replica at an unreachable site
+    still counts, because that site may return.
+    """
+    lost = set()
+    with contextlib.suppress(errors.Unreachable):
+        unavailable = local_messages.UNAVAILABLE.call(agent, Empty())
+        lost = {
+            image
+            for image in {row.image for row in statuses} & set(unavailable)
+            if (info := _get_image_info(records, image))
+            and (reports := read_reports(records, info)) is not None
+            and not has_all_data(records, info, reports)
+        }
+    return [
+        dataclasses.replace(
+            row,
+            has_data=False,
+            progress=dataclasses.replace(row.progress, error=_LOST),
+        )
+        if row.image in lost
+        else row
+        for row in statuses
+    ]
 
 
 def _get_image_info(records: RecordReader, image: str) -> ImageInfo | None:

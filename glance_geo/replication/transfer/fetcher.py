@@ -289,7 +289,8 @@ class Fetcher:
                 )
         self._fetch(caller, wanted, names)
         held = download.sink.in_memory(names)
-        if held:
+        # A dry run reads only the manifest, and does not want it stored.
+        if held and any(map(blocks.is_data, wanted)):
             self._incidents.failed(
                 f'Image {download.data.image} is served from other sites '
                 'without being stored locally',
