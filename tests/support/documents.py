@@ -2,8 +2,9 @@
 """Extract commands and their expected output from the documentation.
 
 A ``bash`` code block has a caption that names the sites where it runs: "At
-paris and rennes". A following ``text`` block with the caption "It prints" or
-"Soon it prints" holds its standard output, in which ``...`` matches anything.
+paris and rennes". A following ``text`` block with the caption "Output" or
+"Output after a short wait" holds its standard output, in which ``...`` matches
+anything.
 ``:class: online`` marks a block that downloads packages.
 """
 
@@ -91,7 +92,7 @@ def steps(chapter: str) -> list[Block]:
     for block in blocks(CHAPTERS / f'{chapter}.rst'):
         if block.caption.startswith('At '):
             commands.append(block)
-        elif block.caption in ('It prints', 'Soon it prints'):
+        elif block.caption in ('Output', 'Output after a short wait'):
             commands[-1] = dataclasses.replace(commands[-1], prints=block)
         else:
             assert not block.caption, f'{block.place}: unknown caption'

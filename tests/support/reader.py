@@ -100,9 +100,9 @@ class Reader:
                 future.result()
 
     def type(self, step: documents.Block, machine: machines.Machine) -> None:
-        """Run a step. Retry only if its output caption is "Soon it prints"."""
+        """Run a step. Retry only if its output's caption mentions a wait."""
         began = time.monotonic()
-        may_retry = step.prints and step.prints.caption.startswith('Soon')
+        may_retry = step.prints and step.prints.caption.endswith('wait')
         while True:
             done = machine.run(step.text, step.online)
             took = time.monotonic() - began
