@@ -10,7 +10,7 @@ This is the only package that selects concrete implementations.
 - ``scratch_database``: opens a scratch namespace in the real database
 - ``store_details``: adds the geo and IPFS stores to Glance's store discovery
 - ``property_quota``: exempts computed properties from Glance's quota
-- ``patch_requests``: tells the data API which fields a user assigns
+- ``image_requests``: adapts the requests and responses of Glance's image API
 - ``stores``: opens the chunk store and checks placement for reads and uploads
 - ``image_data``: lists the image data that this node should have
 - ``adoption``: opens another Glance store to import its images

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 from oslo_config import cfg
 
 from glance_geo.assembly import (
-    patch_requests,
+    image_requests,
     property_quota,
     sql,
     store_details,
@@ -350,7 +350,7 @@ def _open_or_exit(conf: cfg.ConfigOpts) -> None:
     glance.quota.keystone.db = data_api
     store_details.install()
     property_quota.install()
-    patch_requests.install()
+    image_requests.install(conf)
     installation.warn_if_glance_duplicated()
     if installation.is_glance_newer() and (names := missing_calls(data_api)):
         LOG.warning(

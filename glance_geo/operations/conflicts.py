@@ -221,7 +221,7 @@ def _validate_value(
     """
     reason = None
     if PROPERTIES.has(field):
-        text = None if value is None else str(value)
+        text = None if value is None else policy.normalize(name, str(value))
         reason = policy.validate_properties(
             {name: text} if text else {}, zones
         )

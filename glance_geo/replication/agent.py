@@ -293,6 +293,7 @@ class Agent:
                 routes.UNAVAILABLE.bind(
                     lambda request: storage.availability.unavailable()
                 ),
+                routes.SITE_VIEWS.bind(storage.availability.site_views),
                 routes.INVITE.bind(self.sync_service.invitations.offer),
                 routes.LINKS.bind(self.sync_service.links),
                 routes.REPLICA_PROGRESS.bind(

@@ -92,8 +92,8 @@ def test_placement_rights(supported, lab):
     guest.set(image, geo_boot_profile='x' * 16_384)
     Client(lab, 'paris', 'root:admin:admin').set(image, geo_lazy_boot='true')
     shown = guest.show(image)
-    copied = {name: shown[name] for name in shown if 'geo_' in name}
-    assert len(copied) == 3
+    names = ('geo_lazy_boot', 'geo_boot_profile', 'os_geo_boot_image')
+    copied = {name: shown[name] for name in names}
     assert not copied.keys() & guest.show(guest.create(**copied))
 
 

@@ -64,8 +64,8 @@ def test_reserved_property_names_cannot_be_set(paris):
         assert add(name).status_code == 400, name
     for name in COMPUTED:
         add(name)
-        assert name not in paris.show(image)
-        assert name not in paris.show(paris.create(**{name: 'x'}))
+        assert paris.show(image).get(name) != 'x'
+        assert paris.show(paris.create(**{name: 'x'})).get(name) != 'x'
 
 
 def test_an_oversized_property_returns_413_with_the_limit(paris):

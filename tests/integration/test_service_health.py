@@ -5,8 +5,12 @@ import random
 
 import pytest
 
+from glance_geo.assembly.local import local_agent
 from glance_geo.core.records import replica_index
+from glance_geo.core.records.image_fields import to_us
+from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import index_pages
+from glance_geo.replication.rpc.local_messages import SiteViewRequest
 from tests.cloud.images import RequestFailed
 from tests.cloud.replicas import create_and_read, delete_packs, metrics
 from tests.model.health import DETECTION_SECONDS
@@ -22,6 +26,13 @@ def unavailable(node):
     return [row['id'] for row in node.run('image', 'list', '--unavailable')]
 
 
+def views(node, images, field='availability'):
+    """Return what the node's glance-api would show about some images."""
+    request = SiteViewRequest(dict.fromkeys(images))
+    answer = local_agent(node.api.program.conf).site_views(request)
+    return [getattr(answer[image], field) for image in images]
+
+
 def wait_until_unavailable(cloud, nodes, images):
     cloud.wait_for(
         lambda: all(unavailable(node) == images for node in nodes),
@@ -29,6 +40,7 @@ def wait_until_unavailable(cloud, nodes, images):
     )
     for node in nodes:
         assert metrics(node)['glance_geo_unavailable_images'] == len(images)
+        assert {*views(node, images)} <= {'unavailable', 'forbidden'}
         text = check(node)
         assert ('image list --unavailable' in text) == bool(images)
         assert text.startswith('CRITICAL') == bool(images)
@@ -51,8 +63,54 @@ def test_an_image_that_was_lost_with_its_site(cloud, policy):
     cloud.remove(nantes)
     paris.run('site', 'retire', 'nantes', '--force')
     wait_until_unavailable(cloud, cloud, [lost])
+    assert views(rennes, [lost], 'home') == ['paris']
     paris.images.delete(lost)
     wait_until_ok(cloud)
+
+
+def test_the_availability_predicts_the_result_of_a_download(cloud):
+    paris, rennes, nantes = cloud
+    image = create_and_read(cloud, paris, DATA, rennes)
+    cloud.sleep(15)
+    assert [views(n, [image])[0] for n in cloud] == [
+        'local',
+        'local',
+        'remote',
+    ]
+    assert views(paris, [paris.images.create()]) == [None]
+    # Rennes keeps its replica, but no longer serves it.
+    paris.images.update(image, geo_zones='paris,nantes')
+    cloud.sync()
+    assert views(rennes, [image]) == ['forbidden'] and rennes.has(image)
+    with pytest.raises(RequestFailed):
+        rennes.images.download(image)
+    cloud.isolate(nantes)
+    wait_until_unavailable(cloud, [nantes], [image])
+    with pytest.raises(RequestFailed):
+        nantes.images.download(image)
+
+
+def test_the_views_of_a_list_cost_no_read_per_image(make_cloud, monkeypatch):
+    (paris,) = cloud = make_cloud('paris')
+    images = [paris.images.create(b'%d' % number) for number in range(12)]
+    cloud.sleep(30)
+    reads, get = [], RecordStore.get
+
+    def counted(records, kind, id):
+        reads.append(id)
+        return get(records, kind, id)
+
+    monkeypatch.setattr(RecordStore, 'get', counted)
+    agent = local_agent(paris.api.program.conf)
+    versions = {
+        image: to_us(paris.images.show(image).updated_at) for image in images
+    }
+    reads.clear()
+    assert len(agent.site_views(SiteViewRequest(versions))) == 12
+    assert not reads
+    # Here the version of every image differs from the one that was examined.
+    assert views(paris, images) == ['local'] * 12
+    assert len(reads) == 3
 
 
 def test_an_image_at_a_site_that_is_down(make_cloud):

@@ -71,7 +71,8 @@ def images(writer, other, rng):
         changed = {
             k for k in {*before, *after} if before.get(k) != after.get(k)
         }
-        assert changed <= {'name', 'updated_at'}
+        views = {'os_geo_home', 'os_geo_availability'}
+        assert changed - views <= {'name', 'updated_at'}
     member = f'images/{created[-1]}/members/{MEMBER}'
     wait(lambda: is_shown_alike(writer, other, member), _SECONDS)
     ask(other, 'PUT', member, json={'status': 'accepted'})

@@ -16,6 +16,7 @@ from geolab.lab import Lab  # noqa: E402, F401
 from geolab.layout import Stores  # noqa: E402, F401
 from geolab.processes import LabError  # noqa: E402, F401
 
+from glance_geo.core.records.resolution import AVAILABILITY, HOME  # noqa: E402
 from glance_geo.operations import stores  # noqa: E402
 from glance_geo.replication.rpc.local_client import LocalAgent  # noqa: E402
 from glance_geo.store.chunks.chunkstore import ChunkStore  # noqa: E402
@@ -126,10 +127,10 @@ class Client:
         for image in images:
             image['tags'].sort()
             # Site-local stores and Glance's own bookkeeping properties differ
-            # between sites.
+            # between sites, and each site computes its own view.
             for name in list(image):
                 if name in ('locations', 'stores', 'direct_url') or (
-                    name.startswith('os_glance_')
+                    name.startswith(('os_glance_', HOME, AVAILABILITY))
                 ):
                     del image[name]
         return {image['id']: image for image in images}

@@ -125,9 +125,10 @@ def parse(line: str) -> DefaultPlacement:
             )
         pairs[name] = value
     properties = {
-        name: value
+        name: stored
         for name, value in pairs.items()
         if name.startswith(policy.PREFIX)
+        and (stored := policy.normalize(name, value))
     }
     if not properties:
         raise ValueError(
@@ -142,7 +143,7 @@ def parse(line: str) -> DefaultPlacement:
         {
             name: value
             for name, value in pairs.items()
-            if name not in properties
+            if not name.startswith(policy.PREFIX)
         },
         properties,
     )

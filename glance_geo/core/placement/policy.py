@@ -12,6 +12,7 @@ import dataclasses
 import fnmatch
 from collections.abc import Iterable, Mapping
 
+from glance_geo.core import site_names
 from glance_geo.core.placement import lazy_boot
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.placement.shards import Shard
@@ -95,6 +96,23 @@ def parse_list(value: str | None) -> list[str]:
     Surrounding whitespace and empty items are dropped.
     """
     return [name.strip() for name in (value or '').split(',') if name.strip()]
+
+
+def normalize(name: str, value: str) -> str | None:
+    """Return the form in which a property value that a user typed is stored.
+
+    Sites may be spelt like their Keystone regions, such as ``Rennes``.
+
+    :returns: None if the value means that the property is not set. Horizon
+        sends ``null`` for a blank field.
+    """
+    if name.startswith(PREFIX) and value == 'null':
+        return None
+    if name not in ('geo_sites', 'geo_zones'):
+        return value
+    typed = parse_list(value)
+    names = [site_names.parse(item) for item in typed]
+    return value if names == typed else ','.join(names)
 
 
 def zone_patterns(properties: Mapping[str, str]) -> list[str]:

@@ -54,7 +54,9 @@ BOOT_IMAGE = 'os_geo_boot_image'
 """The ID of an image that has lazy boot properties. Nova and Cinder copy it
 with those properties, which shows that a new image has only inherited them.
 """
-COMPUTED = (CONFLICTS, FINGERPRINT, BOOT_IMAGE)
+HOME = 'os_geo_home'
+AVAILABILITY = 'os_geo_availability'
+COMPUTED = (CONFLICTS, FINGERPRINT, BOOT_IMAGE, HOME, AVAILABILITY)
 """Properties that are computed when an image is read, and never stored.
 
 Their names begin with ``os_``, because Terraform plans to remove every other

@@ -4,25 +4,31 @@
 Every node answers this for itself, under every placement policy. It remembers
 for each image the nodes that prove it readable, usually just one. An image is
 examined again only if its records change, or the route to one of these nodes.
+
+The same results tell API users where an image is (``os_geo_availability``).
 """
 
+import enum
 import functools
 import itertools
 import threading
 from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple
 
 from glance_geo.core import errors
-from glance_geo.core.decisions import Placement
+from glance_geo.core.decisions import Placement, current_home
 from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records import replica_index
 from glance_geo.core.records.record import Record
+from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import lookup
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.core.topology import NodeName
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
+from glance_geo.replication.rpc.local_messages import SiteView, SiteViewRequest
 from glance_geo.replication.rpc.messages import DigestRequest
 from glance_geo.replication.runtime.runtime import Runtime
 
@@ -36,9 +42,35 @@ _SLICE_SECONDS = 0.2
 _RECHECKS = 20
 # Interval between two probes of a node that has a replica (a "holder").
 _PROBE_SECONDS = 60.0
+# Changed images that one request for views examines ahead of the next round.
+_REFRESHES = 3
 
 Routes = Mapping[str, str | None]
 """Reachable node -> the core site that relays to it; None if it is direct."""
+
+
+class Availability(enum.StrEnum):
+    """Whether the users of this site can download an image's data."""
+
+    LOCAL = 'local'
+    REMOTE = 'remote'
+    FORBIDDEN = 'forbidden'
+    UNAVAILABLE = 'unavailable'
+
+
+class _Finding(NamedTuple):
+    """The result of examining one image.
+
+    :ivar holders: reachable nodes that together have the data. Empty if there
+        are none; None if the image needs no replica.
+    :ivar availability: None if the image has no data, or no holder is known
+    :ivar updated_at: identifies the version of the image that was examined
+    """
+
+    holders: frozenset[str] | None = None
+    availability: Availability | None = None
+    home: str | None = None
+    updated_at: int | None = None
 
 
 def has_all_data(
@@ -61,7 +93,7 @@ def has_all_data(
 class AvailabilityMonitor:
     """Tracks the images whose data this node cannot obtain.
 
-    ``note`` and ``unavailable`` may be called from any thread.
+    ``note``, ``unavailable`` and ``site_views`` may be called from any thread.
 
     :ivar task: examines the images that have changed
     :ivar probe_task: checks that the nodes with the replicas still respond
@@ -73,17 +105,17 @@ class AvailabilityMonitor:
         self._clock = runtime.clock
         self._records = records
         self._contacts = contacts
-        # Protects ``_since``, and the three attributes that ``note`` writes.
+        # Protects ``_since``, and the four attributes that ``note`` writes.
         self._lock = threading.Lock()
         self._changed_images: set[str] = set()
         self._changed_pages: set[str] = set()
         # Site -> its nodes (none if it is retired) and its zone.
         self._sites: dict[str, tuple[Sequence[str], str]] = {}
+        self._site_records: dict[str, Record] = {}
         self._examined_sites = self._sites.copy()
         self._routes: Routes = {}
         self._queue: dict[str, None] = {}
-        # Image -> the nodes that prove it readable; empty if it is not.
-        self._holders: dict[str, frozenset[str]] = {}
+        self._findings: dict[str, _Finding] = {}
         self._shared = functools.lru_cache(1024)(lambda nodes: nodes)
         # Holder -> monotonic time of its next probe.
         self._probe_due: dict[str, float] = {}
@@ -97,6 +129,7 @@ class AvailabilityMonitor:
         """Take note of a new or changed record. Idempotent."""
         with self._lock:
             if record.kind == 'site':
+                self._site_records[record.id] = record
                 nodes = membership.nodes_of(record, record.id)
                 self._sites[record.id] = (
                     [] if membership.retired(record) else [*nodes],
@@ -115,6 +148,40 @@ class AvailabilityMonitor:
         with self._lock:
             return sorted(i for i, at in self._since.items() if at <= before)
 
+    def site_views(self, request: SiteViewRequest) -> dict[str, SiteView]:
+        """Return the home site and the availability of some images.
+
+        The number of metadata reads is independent of the number of images.
+        If many have just changed, their views are therefore outdated or
+        missing until the next round, which then starts early.
+        """
+        views, refreshes = {}, _REFRESHES
+        for image, updated_at in request.images.items():
+            finding = self._findings.get(image)
+            if refreshes and (
+                finding is None
+                or finding.updated_at != updated_at
+                or image in self._changed_images
+                or image in self._queue
+            ):
+                refreshes -= 1
+                finding = self._find(image)
+            if finding is not None:
+                views[image] = SiteView(
+                    finding.home, self._availability(image, finding)
+                )
+        if not (refreshes or self._queue):
+            self.task.wake()
+        return views
+
+    def _availability(self, image: str, finding: _Finding) -> str | None:
+        if finding.availability or finding.holders != frozenset():
+            return finding.availability
+        now = self._clock.monotonic()
+        with self._lock:
+            is_overdue = self._since.get(image, now) <= now - _GRACE_SECONDS
+        return Availability.UNAVAILABLE if is_overdue else None
+
     def _run(self) -> float:
         if self.task.attempt('Finding unavailable images', self._examine):
             return _SLICE_SECONDS if self._queue else _ROUND_SECONDS
@@ -126,7 +193,7 @@ class AvailabilityMonitor:
         for image in list(itertools.islice(self._queue, 1000)):
             # An image that fails moves to the end, so that it blocks no other.
             self._queue[image] = self._queue.pop(image)
-            self._track(image, self._find_holders(image))
+            self._track(image, self._find(image))
             del self._queue[image]
             if self._clock.monotonic() >= deadline:
                 return
@@ -143,10 +210,13 @@ class AvailabilityMonitor:
             if status.state != 'down' or node == self._contacts.node
         }
         if sites != self._examined_sites:
-            images.update(self._holders)
+            images.update(self._findings)
         if routes != self._routes:
             changed = routes.items() ^ self._routes.items()
             images.update(self._depending_on(node for node, _ in changed))
+            if own_nodes.keys() & (routes.keys() - self._routes.keys()):
+                # The node may have replicas of images that count as remote.
+                images.update(self._findings)
         if pages:
             prefixes = tuple(map(replica_index.page_prefix, pages))
             images.update(
@@ -179,46 +249,74 @@ class AvailabilityMonitor:
         changed = set(nodes)
         return [
             image
-            for image, holders in self._holders.items()
-            if not holders or not holders.isdisjoint(changed)
+            for image, finding in self._findings.items()
+            if (holders := finding.holders) is not None
+            and (not holders or not holders.isdisjoint(changed))
         ]
 
-    def _find_holders(self, image: str) -> frozenset[str] | None:
-        """Return reachable nodes that together have an image's data.
+    def _find(self, image: str) -> _Finding | None:
+        """Examine an image. Changes no state, so any thread may call it.
 
-        :returns: an empty set if there are none; None if the image needs no
-            replica, or its record is unreadable, which has its own alert
+        :returns: None if the image does not exist, or a record is unreadable,
+            which has its own alert
         """
         try:
             record = self._records.get('image', image)
-            info = read_image_info(record) if record else None
-            if info is None or not info.ready or info.has_http_location:
+            if record is None or (info := read_image_info(record)).deleted:
                 return None
-            return self._search(info)
+            return self._search(info)._replace(
+                home=self._current_home(info.home),
+                updated_at=resolved_values(record).get('updated_at'),
+            )
         except (errors.RecordCorrupt, errors.RecordTooNew):
             return None
 
-    def _search(self, info: ImageInfo) -> frozenset[str] | None:
-        site, this_node = self._contacts.site, self._contacts.node
+    def _current_home(self, home: str | None) -> str | None:
+        with self._lock:
+            if home not in self._sites or self._sites[home][0]:
+                return home
+            return current_home(home, self._site_records.values())
+
+    def _search(self, info: ImageInfo) -> _Finding:
+        if not info.ready:
+            return _Finding()
         stores = {location.site for location in info.site_local}
-        if not (info.manifests or info.files):
+        if self._contacts.site in stores:
+            # Glance serves this copy even if the placement excludes the site.
+            holders = frozenset([self._contacts.node])
+            return _Finding(holders, Availability.LOCAL)
+        if info.has_http_location:
+            return _Finding(None, Availability.REMOTE)
+        placement = Placement(self._records, info, is_advisory=True)
+        if info.manifests or info.files:
+            finding = self._search_replicas(info, placement)
+        elif stores:
             # Only its own site reads a site-local store, with or without a
             # link. The data is lost if that site is retired.
             retired = {
                 s for s, (n, _) in self._examined_sites.items() if not n
             }
-            if not stores:
-                return None
-            return frozenset([this_node] if stores - retired else [])
-        if site in stores:
-            return frozenset([this_node])
-        placement = Placement(self._records, info, is_advisory=True)
+            finding = _Finding(
+                frozenset([self._contacts.node] if stores - retired else []),
+                Availability.UNAVAILABLE,
+            )
+        else:
+            return _Finding()
+        if placement.denial(self._contacts.site):
+            return finding._replace(availability=Availability.FORBIDDEN)
+        return finding
+
+    def _search_replicas(
+        self, info: ImageInfo, placement: Placement
+    ) -> _Finding:
+        site, this_node = self._contacts.site, self._contacts.node
+        routes = self._routes  # The task may replace the attribute.
         forbidden = {
             relay
-            for relay in set(self._routes.values())
+            for relay in set(routes.values())
             if relay and placement.denial(relay) and not placement.denial(site)
         }
-        nodes = [n for n, via in self._routes.items() if via not in forbidden]
+        nodes = [n for n, via in routes.items() if via not in forbidden]
         # Reading the reports of hundreds of nodes is slow, and rarely needed.
         likely = [n for n in nodes if n.partition('/')[0] in (site, info.home)]
         for candidates in (likely, nodes):
@@ -226,21 +324,31 @@ class AvailabilityMonitor:
                 self._records, info, candidates
             )
             reports = [each.report for each in timed]
-            if complete := [r.node for r in reports if r.is_complete]:
-                return frozenset(
-                    [this_node if this_node in complete else complete[0]]
+            if complete := [r for r in reports if r.is_complete]:
+                nearest = max(
+                    complete,
+                    key=lambda r: (r.node == this_node, r.site == site),
                 )
-        if unknown or has_all_data(self._records, info, reports):
-            return frozenset({report.node for report in reports} | unknown)
-        return frozenset()
+                return _Finding(
+                    frozenset([nearest.node]),
+                    Availability.LOCAL
+                    if nearest.site == site
+                    else Availability.REMOTE,
+                )
+        holders = frozenset({report.node for report in reports} | unknown)
+        if has_all_data(self._records, info, reports):
+            return _Finding(holders, Availability.REMOTE)
+        return _Finding(holders if unknown else frozenset())
 
-    def _track(self, image: str, holders: frozenset[str] | None) -> None:
-        if holders is None:
-            self._holders.pop(image, None)
+    def _track(self, image: str, finding: _Finding | None) -> None:
+        holders = finding.holders if finding else None
+        if finding is None:
+            self._findings.pop(image, None)
         else:
             # Many images have the same holder, so they share one set.
-            self._holders[image] = self._shared(holders)
-            for node in holders:
+            shared = self._shared(holders)
+            self._findings[image] = finding._replace(holders=shared)
+            for node in holders or ():
                 self._probe_due.setdefault(node, self._clock.monotonic())
         with self._lock:
             # Inserting it again gives other images their turn in the rechecks.

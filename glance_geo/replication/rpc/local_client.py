@@ -27,6 +27,8 @@ from glance_geo.replication.rpc.local_messages import (
     CatchUpRequest,
     FetchRequest,
     ImageQuery,
+    SiteView,
+    SiteViewRequest,
 )
 from glance_geo.replication.rpc.messages import PlacementRequest
 
@@ -35,6 +37,9 @@ _RESPONSE_SECONDS = 3600.0
 _CONNECT_SECONDS = 5.0
 _RETRY_SECONDS = 0.25
 _HUNG_SECONDS = 3.0
+_VIEW_SECONDS = 0.5
+# After a failed request for views, the pause is this many times its duration.
+_VIEW_BACKOFF = 20
 _FIRST_POLL_SECONDS, _LAST_POLL_SECONDS = 0.01, 0.1
 # Large, because chunks that are not stored are returned in the response.
 _RESPONSE_MAXIMUM = 256 * 1024 * 1024
@@ -87,7 +92,7 @@ class LocalAgent:
         self._timeout = timeout
         self._path = agent_socket
         self._stall_timeout = stall_timeout
-        self._outage_began = self._hung_until = -math.inf
+        self._outage_began = self._hung_until = self._views_after = -math.inf
         self._failed_socket: int | None = None  # its creation time
         self._pid = 0
         self._http: HTTPClient | None = None
@@ -292,6 +297,25 @@ class LocalAgent:
         except errors.GeoError:
             return False  # the request for the chunks reports the error
         return response.is_stalled
+
+    @functools.cached_property
+    def _view_client(self) -> 'LocalAgent':
+        return LocalAgent(self._path, timeout=_VIEW_SECONDS)
+
+    def site_views(self, request: SiteViewRequest) -> dict[str, SiteView]:
+        """Return where the data of some images is, by image ID. Never fails.
+
+        :returns: an empty dictionary if the agent does not respond quickly
+        """
+        start = time.monotonic()
+        if not request.images or start < self._views_after:
+            return {}
+        try:
+            return local_messages.SITE_VIEWS.call(self._view_client, request)
+        except errors.GeoError:
+            now = time.monotonic()
+            self._views_after = now + _VIEW_BACKOFF * (now - start)
+            return {}
 
     @functools.cached_property
     def _catch_up_client(self) -> 'LocalAgent':

@@ -263,6 +263,28 @@ class LeaveResponse(Result, frozen=True):
 
 
 # -- routes -------------------------------------------------------------------
+class SiteViewRequest(Message, frozen=True):
+    """Asks where the data of some images is, as seen from this site.
+
+    :ivar images: image ID -> the ``updated_at`` that the caller has read, in
+        microseconds since the Unix epoch
+    """
+
+    images: dict[str, int | None]
+
+
+class SiteView(Result, frozen=True):
+    """Where the data of an image is, as seen from this site.
+
+    :ivar home: the image's current home site, or None if it has none
+    :ivar availability: a value of ``Availability``; None if the image has no
+        data yet, or the answer is not known
+    """
+
+    home: str | None
+    availability: str | None
+
+
 class LocalPool(enum.StrEnum):
     """The thread pools of the local server. Calls that wait for other sites or
     take long are kept apart, so that they cannot block status requests.
@@ -336,6 +358,8 @@ STATUS = LocalRoute('/status', Empty, AgentStatus)
 LINKS = LocalRoute('/links', LinksRequest, Links)
 UNAVAILABLE = LocalRoute('/unavailable', Empty, list[str])
 """Returns the IDs of the active images that have no reachable replica."""
+SITE_VIEWS = LocalRoute('/site-views', SiteViewRequest, dict[str, SiteView])
+"""Returns the views by image ID, without images that are not examined yet."""
 COMMAND_PROGRESS = LocalRoute('/command-progress', Empty, dict[str, Step])
 """Returns the current step of each running maintenance call, by path."""
 
