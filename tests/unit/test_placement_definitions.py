@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from glance_geo.core.placement import policy
+from glance_geo.core.placement import lazy_boot, policy
 from glance_geo.db import api
 from glance_geo.db.migration import metadef_files
 from tests.support.callers import ADMIN
@@ -26,7 +26,8 @@ def accepts(**properties):
 
 def test_definitions_match_the_validation(document):
     properties = document['properties']
-    assert tuple(properties) == policy.PROPERTIES
+    assert tuple(properties) == (*policy.PROPERTIES, lazy_boot.MARK)
+    assert tuple(properties[lazy_boot.MARK]['enum']) == lazy_boot.MARK_VALUES
     assert tuple(properties['geo_policy']['enum']) == policy.POLICIES
     assert tuple(properties['geo_fill']['enum']) == policy.FILLS
     replicas = properties['geo_replicas']
@@ -62,4 +63,4 @@ def test_definitions_load_and_apply_to_images(document):
     )
     assert data_api.metadef_property_count(
         ADMIN, document['namespace']
-    ) == len(policy.PROPERTIES)
+    ) == len(document['properties'])
