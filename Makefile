@@ -137,15 +137,8 @@ evaluation: $(STAMP)
 RESULTS := doc/source/results
 results: $(STAMP)
 	$(INSTALL) -r tools/bench-requirements.txt
-	rm -rf $(RESULTS)
-	$(VENV)/bin/python -W ignore tools/study wan --scenarios requests,partition \
-	  --sites 3 --rtts 0,20,100 --losses 0 --out $(RESULTS)
-	rm $(RESULTS)/report.* $(RESULTS)/plot*.svg
-	$(VENV)/bin/python -W ignore tools/bench formats --links 100mbit,1gbit --out $(RESULTS)/fast
-	$(VENV)/bin/python -W ignore tools/bench formats --links 20mbit --formats compressed \
-	  --out $(RESULTS)/slow
-	$(VENV)/bin/python -W ignore tools/bench boot --out $(RESULTS)/boot
-	$(VENV)/bin/python -W ignore tools/study plots $(RESULTS)
+	$(VENV)/bin/python -W ignore tools/bench compare --out $(RESULTS)
+	$(VENV)/bin/python -W ignore tools/bench boot --rates 100 --runs 3 --out $(RESULTS)
 
 images: $(STAMP)
 	$(VENV)/bin/python tools/make-images --dir .cache/images

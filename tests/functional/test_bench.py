@@ -13,6 +13,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from benchlib import samples, trials
 
 ROOT = Path(__file__).resolve().parents[2]
 # Seconds after which a run is considered hung, even on a busy machine.
@@ -125,39 +126,35 @@ def test_bench_store_quick(tmp_path):
 @pytest.mark.long
 @pytest.mark.root
 @pytest.mark.skipif(os.geteuid() != 0, reason='network namespaces need root')
-def test_bench_wan_quick(tmp_path):
-    results = bench('wan', '--quick', '--crowd', '3', '--out', str(tmp_path))
-    # Byte counts are the same on every machine; timed trials may time out.
-    assert 0.2 < results['summary']['bytes_first'] < 0.5
-    assert set(results['summary']) >= {
-        'bytes_first',
-        'bytes_updated',
-        'bytes_third',
-        'goodput_cubic',
-        'goodput_bbr',
-        'crowd_origin',
-        'crowd_time',
-        'first_byte_rtts',
-    }
-    systems = {row['system'] for row in results['rows']}
-    assert {'glance_geo', 'web-download'} <= systems
-    assert 'goal' in (tmp_path / 'wan.txt').read_text()
-    assert (tmp_path / 'wan.png').stat().st_size > 1000
-
-
-@pytest.mark.long
-@pytest.mark.root
-@pytest.mark.skipif(os.geteuid() != 0, reason='network namespaces need root')
-def test_bench_wan_trials():
-    results = bench(
-        *('wan', '--quick', '--delays', '', '--crowd', '0'),
-        *('--trials', 'ranges,cuts,memory', '--gigabytes', '0.1'),
+@pytest.mark.skipif(
+    not all(map(shutil.which, ('qemu-img', 'curl', 'rsync', 'mariadbd'))),
+    reason='needs qemu-img, curl, rsync and MariaDB',
+)
+def test_bench_compare_quick(tmp_path):
+    bench(
+        *('compare', '--quick', '--runs', '1', '--sites', '2'),
+        *('--formats', 'qcow2', '--out', str(tmp_path)),
     )
-    assert results['failures'] == []
-    summary = results['summary']
-    assert 0.5 < summary['bytes_ranges'] < 1.5
-    assert 0.9 < summary['bytes_cuts'] < 2
-    assert summary['memory_mib'] > 0
+    results = samples.Results.load(tmp_path / 'compare.json')
+
+    def value(system, figure, case='qcow2'):
+        (found,) = results.values(system, figure, case)
+        return found
+
+    # The baselines use the shaped link, not the lab's management network.
+    megabytes = results.conditions['file_bytes']['qcow2'][0] / 1e6
+    for system in (samples.CENTRAL, samples.CACHE):
+        assert value(system, trials.LATENCY, 'show') > 99
+        assert value(system, trials.FIRST_MB) > megabytes
+        assert value(system, trials.AVAILABLE, '') == 0
+    assert value(samples.CENTRAL, trials.ROLLOUT_MB) > 2 * megabytes
+    assert value(samples.GEO, trials.AVAILABLE, '') == 6
+    first = value(samples.GEO, trials.FIRST_MB)
+    assert 0.1 * megabytes < first < 0.7 * megabytes
+    assert value(samples.GEO, trials.ROLLOUT_MB) > 0.1 * megabytes
+    for system in (samples.GEO, samples.RSYNC):
+        assert 0 < value(system, trials.UPDATE_MB) < first
+    assert 'rsync -z' in (tmp_path / 'headline.svg').read_text()
 
 
 @pytest.mark.long

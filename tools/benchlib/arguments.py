@@ -4,7 +4,7 @@
 import argparse
 from pathlib import Path
 
-from benchlib import formats, placement, wancli
+from benchlib import compare, formats, placement
 
 
 def parser():
@@ -131,7 +131,7 @@ def parser():
         help='directory of the Debian image and its recorded boot; they are '
         'made if missing, which takes some minutes (default: %(default)s)',
     )
-    others = [module.add(commands) for module in (wancli, formats, placement)]
+    others = [module.add(commands) for module in (compare, formats, placement)]
     for subparser in (store, writers, boot, *others):
         subparser.add_argument(
             '-f', '--format', choices=('table', 'json'), default='table'
@@ -139,4 +139,13 @@ def parser():
         subparser.add_argument(
             '--out', type=Path, metavar='DIR', help='directory for the results'
         )
+    plots = commands.add_parser(
+        'plots', help='draw the plots of saved "compare" and "boot" results'
+    )
+    plots.add_argument(
+        'directory',
+        type=Path,
+        metavar='DIR',
+        help='the --out directory of these benchmarks',
+    )
     return root

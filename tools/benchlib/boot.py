@@ -20,9 +20,10 @@ from pathlib import Path
 import requests
 from geolab import measuring, processes
 from geolab.compute import OFFERED, ComputeHost
+from geolab.lab import Lab
 from oslo_utils.imageutils import format_inspector
 
-from benchlib import Unavailable, bootdisk, wansites
+from benchlib import Unavailable, bootdisk
 from glance_geo_boot import profile
 from glance_geo_boot.glance import PROFILE, Glance, Image
 
@@ -63,7 +64,8 @@ def _cold_host(rate):
         tempfile.TemporaryDirectory(prefix='geo-bench-') as work,
         contextlib.ExitStack() as cleanup,
     ):
-        lab = wansites.new_lab(Path(work, 'lab'))
+        lab = Lab(Path(work, 'lab'))
+        lab.timers = ''
         cleanup.callback(lab.down)
         lab.up(('core', 'edge'), wan=f'delay=50ms,rate={rate}mbit')
         host = ComputeHost(Path(work, 'host'), lab.sites['edge']['endpoint'])

@@ -4,7 +4,7 @@
 import json
 import sys
 
-from benchlib import Unavailable, arguments, formats, placement, wancli
+from benchlib import Unavailable, arguments, compare, formats, placement
 
 
 def main(argv=None):
@@ -13,7 +13,8 @@ def main(argv=None):
         'metadata': _metadata,
         'store': _store,
         'writers': _writers,
-        'wan': _wan,
+        'compare': _compare,
+        'plots': _plots,
         'formats': _formats,
         'placement': _placement,
         'boot': _boot,
@@ -62,17 +63,26 @@ def _store(options):
     )
 
 
-def _wan(options):
-    from benchlib import wanreport
-
-    try:
-        results = wancli.run(options, _progress)
-    except ValueError as error:
-        print(f'bench: {error}', file=sys.stderr)
-        return 1
+def _compare(options):
+    # A run is long and often logged, so each step gets a line.
+    results = compare.run(options, lambda text: print(text, file=sys.stderr))
+    _print_results(results.document(), results.table(), options, 'compare')
     if options.out:
-        wanreport.plot(results, options.out)
-    return _print_results(results, wanreport.table(results), options, 'wan')
+        _draw(options.out)
+    for failure in results.failures:
+        print(f'bench: {failure}', file=sys.stderr)
+    return 1 if results.failures else 0
+
+
+def _draw(directory):
+    from benchlib import plots
+
+    return plots.write(directory)
+
+
+def _plots(options):
+    print(*_draw(options.directory), sep='\n')
+    return 0
 
 
 def _formats(options):
@@ -84,7 +94,10 @@ def _boot(options):
     from benchlib import boot
 
     results = boot.run(options, _progress)
-    return _print_results(results, boot.table(results), options, 'boot')
+    _print_results(results, boot.table(results), options, 'boot')
+    if options.out:
+        _draw(options.out)
+    return 0
 
 
 def _placement(options):

@@ -18,7 +18,7 @@ import subprocess
 import tempfile
 import time
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -30,13 +30,7 @@ from geolab.layout import Stores
 from geolab.processes import LabError
 from geolab.shaping import Shape
 
-from benchlib import (
-    Unavailable,
-    minimal_loop,
-    storeinputs,
-    wanimages,
-    wansites,
-)
+from benchlib import Unavailable, minimal_loop, sample_images, storeinputs
 from glance_geo.core.transfer.blocks import EncodingMode
 
 _DESCRIPTION = """\
@@ -60,8 +54,9 @@ _FORMATS = {
     'compressed': ('qcow2', '-c'),
 }
 """The output format and options of ``qemu-img convert`` for each format."""
-_SITES = _ORIGIN, _READER = 'paris', 'rennes'
+SITES = ORIGIN, READER = 'paris', 'rennes'
 _STORE_DIRECTORIES = {'geo': 'chunks', 'file': 'files'}
+_DEBIAN = 'bookworm-cloud', 'bookworm-rebuilt'
 _UNSHAPED = 'unshaped'
 _LOCAL_ROUNDS = 5
 _BURST_READERS, _BURST_ROUNDS = 8, 3
@@ -110,44 +105,57 @@ class LocalRead:
 
 
 class Project:
-    """A client of both sites, in a new project."""
+    """A client of a lab's sites, in a new project."""
 
     def __init__(self, lab: Lab):
         self._lab = lab
+        self.token = f'bench:{uuid.uuid4()}:admin'
         self._http = httpx.Client(
             timeout=_TIMEOUT_SECONDS,
             trust_env=False,
-            headers={'X-Auth-Token': f'bench:{uuid.uuid4()}:admin'},
+            headers={'X-Auth-Token': self.token},
             limits=httpx.Limits(max_keepalive_connections=0),
         )
 
     def _images(self, site: str) -> str:
         return f'{self._lab.sites[site]["endpoint"]}/v2/images'
 
+    def call(self, method: str, path: str = '', **options: Any) -> Any:
+        """Send a request for ``/v2/images`` and ``path`` at the origin; return
+        the JSON response, if there is one.
+
+        :raises httpx.HTTPError: the request failed
+        """
+        url = self._images(ORIGIN) + path
+        response = self._http.request(method, url, **options)
+        return response.raise_for_status().content and response.json()
+
+    def create(self, disk_format: str = 'raw', **fields: str) -> str:
+        """Create an image without data at the origin; return its ID."""
+        fields.update(disk_format=disk_format, container_format='bare')
+        return str(self.call('POST', json=fields)['id'])
+
     def upload(self, path: Path, store: str = 'geo') -> str:
         """Upload a file to the origin; return the image ID once the other site
         lists the image as active.
         """
-        formats = {'disk_format': path.suffix[1:], 'container_format': 'bare'}
-        response = self._http.post(self._images(_ORIGIN), json=formats)
-        image: str = response.raise_for_status().json()['id']
+        image = self.create(path.suffix[1:])
+        headers = {
+            'Content-Type': 'application/octet-stream',
+            'X-Image-Meta-Store': store,
+        }
         with open(path, 'rb') as file:
-            self._http.put(
-                f'{self._images(_ORIGIN)}/{image}/file',
-                content=file,
-                headers={
-                    'Content-Type': 'application/octet-stream',
-                    'X-Image-Meta-Store': store,
-                },
-            ).raise_for_status()
-        processes.wait_for(
-            lambda: self._is_active(image), f'{image} was not replicated'
-        )
+            self.call('PUT', f'/{image}/file', content=file, headers=headers)
+        self.wait_until_active(image, READER)
         return image
 
-    def _is_active(self, image: str) -> bool:
-        response = self._http.get(f'{self._images(_READER)}/{image}')
-        return response.is_success and response.json()['status'] == 'active'
+    def wait_until_active(self, image: str, site: str) -> None:
+        def is_active() -> bool:
+            reply = self._http.get(f'{self._images(site)}/{image}')
+            return reply.is_success and reply.json()['status'] == 'active'
+
+        failure = f'{image} is not active at {site}'
+        processes.wait_for(is_active, failure, _TIMEOUT_SECONDS, interval=0.2)
 
     def download(
         self,
@@ -162,10 +170,14 @@ class Project:
         :param source: the site whose glance-api is asked; by default ``site``
         :param offset: download only 64 KiB from this offset on
         """
-        token = self._http.headers['X-Auth-Token']
         command = [
             *('curl', '--silent', '--show-error', '--fail', '--noproxy', '*'),
-            *('--header', f'X-Auth-Token: {token}', '--output', os.devnull),
+            *(
+                '--header',
+                f'X-Auth-Token: {self.token}',
+                '--output',
+                os.devnull,
+            ),
             *('--write-out', '%{http_code} %{time_total}'),
             f'{self._images(source or site)}/{image}/file',
         ]
@@ -181,7 +193,7 @@ class Project:
         """Remove an image's data from the reading site."""
 
         def succeeds(*words: str) -> bool:
-            argv, env = self._lab.command(_READER, ['glance-geo', *words])
+            argv, env = self._lab.command(READER, ['glance-geo', *words])
             return not subprocess.run(
                 argv, env=env, capture_output=True
             ).returncode
@@ -196,8 +208,7 @@ class Project:
         )
 
     def delete(self, image: str) -> None:
-        url = f'{self._images(_ORIGIN)}/{image}'
-        self._http.delete(url).raise_for_status()
+        self.call('DELETE', f'/{image}')
 
 
 def _convert(source: Path, directory: Path, name: str) -> Path:
@@ -234,10 +245,10 @@ class RemoteReads:
         """Return seconds, the fraction of bytes, and the agents' CPU time."""
         cpu = processes.cpu_seconds(self._lab.directory, 'agent')
         with measuring.measured(self._lab) as run:
-            seconds = self._project.download(_READER, image)
+            seconds = self._project.download(READER, image)
         cpu = processes.cpu_seconds(self._lab.directory, 'agent') - cpu
         if is_cold:
-            self._restart(_ORIGIN)  # stops the encoder
+            self._restart(ORIGIN)  # stops the encoder
         self._project.evict(image)
         return seconds, sum(run.bytes.values()) / path.stat().st_size, cpu
 
@@ -250,15 +261,22 @@ class RemoteReads:
             self._lab.start(site, 'agent')
         time.sleep(_STARTUP_SECONDS)
 
+    def download(self) -> tuple[float, float, float]:
+        """Download the image, which the origin has not encoded.
+
+        :returns: seconds, the bytes on the link as a fraction of the file,
+            and the agents' CPU seconds
+        """
+        self._restart(*SITES)
+        return self._read(self._image, self._files[0], True)
+
     def first(self) -> Figures:
-        """Download the image, which the origin has not encoded."""
-        self._restart(*_SITES)
-        path = self._files[0]
-        seconds, fraction, cpu = self._read(self._image, path, True)
+        """Download the image, and then its copy in the file store."""
+        seconds, fraction, cpu = self.download()
         stock = self._stock_image
         with measuring.measured(self._lab) as run:
-            stock_seconds = self._project.download(_READER, stock, _ORIGIN)
-        size = path.stat().st_size
+            stock_seconds = self._project.download(READER, stock, ORIGIN)
+        size = self._files[0].stat().st_size
         return {
             'seconds': seconds,
             'stock_seconds': stock_seconds,
@@ -269,43 +287,54 @@ class RemoteReads:
 
     def range(self) -> Figures:
         """Read ranges of the image's second half while it is downloaded."""
-        self._restart(*_SITES)
+        self._restart(*SITES)
         size, project = self._files[0].stat().st_size, self._project
         offsets = random.sample(range(size // 2, size - _RANGE_BYTES), _RANGES)
         with ThreadPoolExecutor(1) as pool:
-            download = pool.submit(project.download, _READER, self._image)
+            download = pool.submit(project.download, READER, self._image)
             time.sleep(_RANGES_AFTER_SECONDS)
             seconds = [
-                project.download(_READER, self._image, offset=offset)
+                project.download(READER, self._image, offset=offset)
                 for offset in offsets
             ]
-            self._lab.link(*_SITES, [_shape(_UNSHAPED)])
+            self._lab.link(*SITES, [_shape(_UNSHAPED)])
             download.result()
         project.evict(self._image)
         return {'range_seconds': statistics.median(seconds)}
 
-    def upload_update(self) -> None:
-        """Give the reading site the image, and wait for the encoded update."""
-        self._project.download(_READER, self._image)
-        self._restart(*_SITES)
+    def upload_update(self) -> float:
+        """Give the reading site the image, and upload the update.
+
+        :returns: the seconds that the origin then needs to encode the update
+        """
+        self._project.download(READER, self._image)
+        self._restart(*SITES)
         self._update = self._project.upload(self._files[1])
-        log = self._lab.directory / _ORIGIN / 'log' / 'agent.log'
+        began = time.monotonic()
+        log = self._lab.directory / ORIGIN / 'log' / 'agent.log'
         processes.wait_for(
             lambda: f'{self._update} was encoded' in log.read_text(),
             'the origin did not encode the update',
             _TIMEOUT_SECONDS,
         )
+        return time.monotonic() - began
 
     def update(self, prefix: str = 'updated') -> Figures:
         """Download the update."""
-        self._restart(_READER)
+        self._restart(READER)
         figures = self._read(self._update, self._files[1], False)
         names = f'{prefix}_seconds', f'{prefix}_bytes', f'{prefix}_cpu'
         return dict(zip(names, figures, strict=True))
 
+    def download_again(self) -> float:
+        """Return the seconds for the image that ``upload_update`` left at the
+        reading site.
+        """
+        return self._project.download(READER, self._image)
+
     def cold(self) -> Figures:
         """Download the update, whose encoded blocks have been deleted."""
-        self._restart(_ORIGIN)
+        self._restart(ORIGIN)
         return self.update('cold')
 
     def delete(self) -> None:
@@ -324,7 +353,7 @@ def _read_in_bursts(
 ) -> tuple[float, float]:
     """Return the seconds and the CPU seconds per GB of simultaneous reads."""
     cpu_before = processes.cpu_seconds(lab.directory, 'glance-api')
-    sites, images = [_ORIGIN] * _BURST_READERS, [image] * _BURST_READERS
+    sites, images = [ORIGIN] * _BURST_READERS, [image] * _BURST_READERS
     with ThreadPoolExecutor(_BURST_READERS) as pool:
         seconds = statistics.median(
             max(pool.map(project.download, sites, images))
@@ -338,13 +367,13 @@ def _read_locally(
     lab: Lab, path: Path, updated: Path, store: str
 ) -> LocalRead:
     project = Project(lab)
-    directory = lab.directory / _ORIGIN / _STORE_DIRECTORIES[store]
+    directory = lab.directory / ORIGIN / _STORE_DIRECTORIES[store]
     bytes_before = _disk_bytes(directory)
     image = project.upload(path, store)
     bytes_with_image = _disk_bytes(directory)
-    project.download(_ORIGIN, image)  # fills the page cache
+    project.download(ORIGIN, image)  # fills the page cache
     cpu_before = processes.cpu_seconds(lab.directory, 'glance-api')
-    seconds = [project.download(_ORIGIN, image) for _ in range(_LOCAL_ROUNDS)]
+    seconds = [project.download(ORIGIN, image) for _ in range(_LOCAL_ROUNDS)]
     cpu = processes.cpu_seconds(lab.directory, 'glance-api') - cpu_before
     gigabytes = _LOCAL_ROUNDS * path.stat().st_size / 1e9
     burst = _read_in_bursts(lab, project, image, path.stat().st_size)
@@ -380,14 +409,14 @@ def _measure(
                 continue
             if part in ('update', 'cold') and not has_update:
                 progress(f'{name}, encoding the update')
-                lab.link(*_SITES, [_shape(_UNSHAPED)])
+                lab.link(*SITES, [_shape(_UNSHAPED)])
                 reads.upload_update()
                 has_update = True
             for link in options.links:
                 runs = []
                 for _ in range(options.runs):
                     progress(f'{name}, {part}, {link}')
-                    lab.link(*_SITES, [_shape(link)])
+                    lab.link(*SITES, [_shape(link)])
                     runs.append(getattr(reads, part)())
                 figures = {
                     key: statistics.median(run[key] for run in runs)
@@ -397,7 +426,7 @@ def _measure(
                 by_format.setdefault(name, {}).update(figures)
         reads.delete()
         if 'first' in options.parts:
-            keys = lab.directory / _ORIGIN / 'etc' / 'keys'
+            keys = lab.directory / ORIGIN / 'etc' / 'keys'
             minimal = minimal_loop.cpu_seconds(first, keys) / size * 1e9
             for by_format in results['remote'].values():
                 by_format[name]['minimal_cpu_per_gb'] = minimal
@@ -413,15 +442,31 @@ def _measure(
     return results
 
 
-def _sources(options: argparse.Namespace, work: Path) -> Sequence[Path]:
-    if options.pair:
-        return options.pair
-    if options.quick:
-        images = wanimages.generated(work, 16, 0, seed=1)
-        return images.first, images.updated
-    return storeinputs.make(
-        options.images.resolve(), ('bookworm-cloud', wanimages.REBUILT)
-    )
+def image_files(
+    options: argparse.Namespace, work: Path
+) -> dict[str, list[Path]]:
+    """Return the image and its update in each format that the options select.
+
+    :param work: a directory for temporary files
+    :raises Unavailable: a program is missing, or the images cannot be built
+    """
+    if not shutil.which('qemu-img'):
+        raise Unavailable('qemu-img is not installed (qemu-utils)')
+    if not shutil.which('curl'):
+        raise Unavailable('curl is not installed')
+    if options.pair or options.quick:
+        sources = options.pair or sample_images.generated(work, 16).values()
+        directories = [Path(tempfile.mkdtemp(dir=work)) for _ in sources]
+    else:
+        directories = 2 * [options.images.resolve()]
+        sources = storeinputs.make(directories[0], _DEBIAN)
+    return {
+        name: [
+            _convert(source, directory, name)
+            for source, directory in zip(sources, directories, strict=True)
+        ]
+        for name in options.formats
+    }
 
 
 def run(
@@ -433,34 +478,17 @@ def run(
         store; and ``remote``, the median figures by link and format
     :raises Unavailable: a requirement is missing, or a measurement failed
     """
-    if not shutil.which('qemu-img'):
-        raise Unavailable('qemu-img is not installed (qemu-utils)')
-    if not shutil.which('curl'):
-        raise Unavailable('curl is not installed')
     with tempfile.TemporaryDirectory(prefix='geo-bench-') as directory:
         work = Path(directory)
-        lab = wansites.new_lab(work / 'lab')
+        lab = Lab(work / 'lab')
+        lab.timers = ''
         try:
             for link in options.links:
                 Shape.parse(_shape(link))
             progress('converting the images')
-            sources = _sources(options, work)
-            is_kept = not (options.pair or options.quick)
-            files = {
-                name: [
-                    _convert(
-                        source,
-                        source.parent
-                        if is_kept
-                        else Path(tempfile.mkdtemp(dir=work)),
-                        name,
-                    )
-                    for source in sources
-                ]
-                for name in options.formats
-            }
+            files = image_files(options, work)
             lab.up(
-                _SITES,
+                SITES,
                 wan='delay=0ms',
                 stores=Stores(('geo', 'file')),
                 extra=(
@@ -469,7 +497,7 @@ def run(
                 ),
             )
             try:
-                lab.links.route_to(_ORIGIN)
+                lab.links.route_to(ORIGIN)
                 return _measure(lab, files, options, progress)
             finally:
                 lab.down()
@@ -535,13 +563,6 @@ def add(commands: Any) -> argparse.ArgumentParser:
         'or the delay that follows, as in 100mbit@50ms (default: %(default)s)',
     )
     parser.add_argument(
-        '--formats',
-        nargs='+',
-        choices=list(_FORMATS),
-        default=list(_FORMATS),
-        help='the image formats to measure (default: all)',
-    )
-    parser.add_argument(
         '--parts',
         nargs='+',
         choices=_PARTS,
@@ -560,6 +581,19 @@ def add(commands: Any) -> argparse.ArgumentParser:
         choices=[mode.value for mode in EncodingMode],
         default=EncodingMode.AUTO.value,
         help='the transfer_encoding of both sites (default: %(default)s)',
+    )
+    add_image_arguments(parser)
+    return parser
+
+
+def add_image_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the arguments that ``image_files`` reads."""
+    parser.add_argument(
+        '--formats',
+        nargs='+',
+        choices=list(_FORMATS),
+        default=list(_FORMATS),
+        help='the image formats to measure (default: all)',
     )
     source = parser.add_mutually_exclusive_group()
     source.add_argument(
@@ -580,4 +614,3 @@ def add(commands: Any) -> argparse.ArgumentParser:
     source.add_argument(
         '--quick', action='store_true', help='use small generated images'
     )
-    return parser

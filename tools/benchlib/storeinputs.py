@@ -59,9 +59,10 @@ def _dense(source, path, seed):
                     out.write(rng.randbytes(_BLOCK))
 
 
-def make(directory, names):
+def make(directory, names, options=()):
     """Return the paths of tools/make-images images, building missing ones.
 
+    :param options: further arguments of tools/make-images
     :raises Unavailable: the images cannot be built on this machine
     """
     result = subprocess.run(
@@ -70,8 +71,7 @@ def make(directory, names):
             str(_TOOLS / 'make-images'),
             '--dir',
             str(directory),
-            '--extra',
-            str(_FREE),
+            *options,
             *names,
         ],
         capture_output=True,
@@ -90,7 +90,7 @@ def debian(directory, work, seed):
 
     :raises Unavailable: the images cannot be built on this machine
     """
-    paths = make(directory, (*_NAMES, _COMPRESSED))
+    paths = make(directory, (*_NAMES, _COMPRESSED), ('--extra', str(_FREE)))
     web, updated = (paths[_NAMES.index(n)] for n in ('web', 'web-updated'))
     dense = work / 'dense.raw'
     _dense(web, dense, seed)

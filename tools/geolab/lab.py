@@ -41,13 +41,16 @@ class Lab:
     :ivar code: site -> virtual environment with another Glance; other sites
         run in this environment
     :ivar workers: number of worker processes of each glance-api
-    :ivar sync_interval: sync interval of each agent, in seconds
+    :ivar timers: lines of ``[glance_geo]`` that shorten the agents' timers;
+        an empty string leaves every option at its default
+    :ivar image_caches: the sites whose glance-api has Glance's image cache
     """
 
     def __init__(self, directory):
         self.code = {}
         self.workers = 2
-        self.sync_interval = layout.SYNC_INTERVAL
+        self.timers = layout.SHORT_TIMERS
+        self.image_caches = ()
         self.directory = Path(directory).absolute()
         self._state_file = self.directory / 'lab.json'
         self._started = {}
@@ -149,7 +152,8 @@ class Lab:
                     extra,
                     code=self.code.get(name),
                     stock=stock,
-                    sync_interval=self.sync_interval,
+                    timers=self.timers,
+                    has_cache=name in self.image_caches,
                 )
             if status_page:
                 monitoring.switch_on(self.directory, plan['sites'])

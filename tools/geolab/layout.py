@@ -33,8 +33,8 @@ lock_path = {directory}/run
 flavor = lab
 config_file = {directory}/etc/glance-api-paste.ini
 """
-SYNC_INTERVAL = 2.0
-"""In seconds. Below the default, so that sites sync soon after a heal."""
+SHORT_TIMERS = 'sync_interval = 2\npeer_timeout = 5\n'
+"""Below the defaults, so that sites notice a cut or a heal sooner."""
 _SOURCE = """\
 # These two lines, and the section they name, are all that makes a stock
 # Glance a geo-distributed one.
@@ -52,9 +52,7 @@ ca_file = {directory}/etc/keys/ca.crt
 cert_file = {directory}/etc/keys/site.crt
 key_file = {directory}/etc/keys/site.key
 location_keys_file = {directory}/etc/keys/location.keys
-sync_interval = {sync_interval:g}
-peer_timeout = 5
-
+{timers}
 """
 _STORES = {
     'geo': """\
@@ -137,13 +135,14 @@ def shipped_paste(code=None):
     raise LabError('glance-api-paste.ini is not where Glance installs it')
 
 
-def _write_paste(path, geo_api=False, code=None):
+def _write_paste(path, geo_api, code, has_cache):
     paste = configparser.ConfigParser(interpolation=None)
     paste.optionxform = str  # type: ignore
     paste.read(shipped_paste(code))
     paste['composite:glance-api-lab'] = dict(paste['composite:glance-api'])
     paste['composite:api']['lab'] = (
         'cors http_proxy_to_wsgi versionnegotiation labtoken context '
+        + ('cache ' if has_cache else '')
         + ('egg:glance_geo#geo rootapp' if geo_api else 'rootapp')
     )
     if geo_api:
@@ -168,7 +167,8 @@ def write_site(
     extra,
     code=None,
     stock=False,
-    sync_interval=SYNC_INTERVAL,
+    timers=SHORT_TIMERS,
+    has_cache=False,
 ):
     """Write a site's configuration.
 
@@ -179,12 +179,17 @@ def write_site(
     :param extra: additional lines for ``[DEFAULT]``
     :param code: see ``Lab.code``; such a site does not serve /v2/geo, which
         older commits lack
-    :param stock: omit glance_geo and use a file store
+    :param stock: omit glance_geo; use a file store, and the store ``web`` if
+        ``stores`` has it
+    :param timers: see ``Lab.timers``
+    :param has_cache: enable Glance's image cache
     """
     template = _CONF.replace('{source}', '' if stock else _SOURCE)
     template = template.replace('{geo}', '' if stock else _GEO)
     if stock:
-        stores = Stores(('file',))
+        stores = Stores(('file', *({'web'} & {*stores.names})))
+    if has_cache:
+        extra = (f'image_cache_dir = {directory}/cache', *extra)
     for name in ('etc', 'run', 'log', 'staging', 'tasks'):
         (directory / name).mkdir(parents=True, exist_ok=True)
     (directory / 'run').chmod(0o750)
@@ -201,7 +206,7 @@ def write_site(
                 else ''
             ),
             extra='\n'.join(extra),
-            sync_interval=sync_interval,
+            timers=timers,
             backends=stores.backends,
             default=stores.default or stores.names[0],
             stores=stores.sections(
@@ -214,6 +219,6 @@ def write_site(
         )
     )
     paste = directory / 'etc' / 'glance-api-paste.ini'
-    _write_paste(paste, not (stock or code), code)
+    _write_paste(paste, not (stock or code), code, has_cache)
     # Keep the client from reading the user's or the system's clouds.yaml.
     (directory / 'etc' / 'clouds.yaml').write_text('clouds: {}\n')

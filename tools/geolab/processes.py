@@ -157,11 +157,6 @@ def memory(pid, name):
     return 1024 * int(line.split()[1])
 
 
-def reset_peak_memory(pid):
-    """Reset a process's peak memory counter, ``VmHWM``."""
-    Path(f'/proc/{pid}/clear_refs').write_text('5')
-
-
 def end(directory, role=None, number=signal.SIGTERM, grace=10.0):
     """Stop the lab's processes, or only those of one role.
 

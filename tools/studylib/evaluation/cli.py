@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""``tools/study wan``, ``report`` and ``plots``."""
+"""``tools/study wan`` and ``report``."""
 
 import argparse
 import datetime
@@ -164,17 +164,7 @@ def add(which):
             help='directory for the cells and the report (default: '
             '%(default)s)',
         )
-    plots = which.add_parser(
-        'plots', help="draw the plots of the manual's results page"
-    )
-    plots.add_argument(
-        'directory',
-        type=Path,
-        metavar='DIR',
-        help='directory with the measurements of "make results"',
-    )
-    plots.set_defaults(run=_plots)
-    return wan, report, plots
+    return wan, report
 
 
 def _this_run():
@@ -262,12 +252,4 @@ def _report(options):
         print(json.dumps(document))
     else:
         print(f'{report.verdicts(document)}\n{options.out}/report.html')
-    return 0
-
-
-def _plots(options):
-    from studylib.evaluation import release_plots
-
-    paths = [str(path) for path in release_plots.write(options.directory)]
-    print(json.dumps(paths) if options.format == 'json' else '\n'.join(paths))
     return 0

@@ -4,6 +4,7 @@
 import io
 
 import matplotlib
+from benchlib.plots import STYLE
 from matplotlib.figure import Figure
 from matplotlib.patches import Patch
 
@@ -17,13 +18,6 @@ _PALETTE = (
     '#cc79a7'
 )
 COLOURS = dict(zip(ENGINES, _PALETTE.split(), strict=True))
-STYLE = {
-    'svg.fonttype': 'none',
-    'svg.hashsalt': 'the same cells give the same file',
-    'font.sans-serif': ['DejaVu Sans', 'Arial'],
-    'axes.spines.top': False,
-    'axes.spines.right': False,
-}
 
 
 def _lines(axes, table):
@@ -75,7 +69,7 @@ def _bars(axes, table):
 def svg(table: Table) -> str:
     """Return the plot of a table that has one."""
     text = io.StringIO()
-    with matplotlib.rc_context(STYLE):  # type: ignore[arg-type]
+    with matplotlib.rc_context(STYLE):
         figure = Figure((4.8, 3.6), layout='constrained')
         (_lines if table.plot == 'lines' else _bars)(figure.subplots(), table)
         keys = [

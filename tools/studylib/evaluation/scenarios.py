@@ -15,7 +15,7 @@ import uuid
 import zlib
 
 import httpx
-from benchlib import apirequests, wanimages
+from benchlib import apirequests, sample_images
 from geolab import processes
 from geolab.processes import LabError
 
@@ -123,7 +123,7 @@ def _remove(cloud, site, images):
 @functools.cache
 def _images(directory):
     directory.mkdir()
-    return wanimages.generated(directory, _IMAGE_MIB, 0, 1)
+    return sample_images.generated(directory, _IMAGE_MIB)
 
 
 def _reads(cloud, image, data, site):
@@ -147,8 +147,8 @@ def distribution(cloud, cell, wan):
     """Read a new image of the core, then its update, at all other sites."""
     figures, images = {}, []
     for version in ('first', 'updated'):
-        path = _images(cloud.directory.parent / 'images').path(version)
-        disguised = wanimages.SubstitutedFile(path, str(cell.point))
+        path = _images(cloud.directory.parent / 'images')[version]
+        disguised = sample_images.SubstitutedFile(path, str(cell.point))
         with contextlib.closing(disguised):
             data = disguised.read()
         images.append(cloud.user(CORE).create(data))
