@@ -7,6 +7,7 @@
 # make test-long SHARD=x   one shard of the long suite; lists them without SHARD
 # make docs                the manual, in .cache/docs
 # make dist                wheels and source distributions, in dist/python
+# make release             all files of a release, in dist (needs Debian 13)
 # make bench [QUICK=1]     compare with Glance's SQL database and file store;
 #                          writes the results to .cache/bench
 # make evaluation          compare the backends with stock Glance over a WAN (needs
@@ -26,7 +27,7 @@ KUBO_VERSION := 0.40
 CONDA ?= $(firstword $(foreach program,micromamba mamba conda,$(shell command -v $(program))))
 
 .PHONY: needs demo demo-boot bench evaluation results venv images config kubo clean
-.PHONY: test test-system test-long test-env system-env lint docs dist
+.PHONY: test test-system test-long test-env system-env lint docs dist release
 
 # Reports all missing prerequisites before the slow installation starts.
 needs:
@@ -124,6 +125,25 @@ test-long:
 dist: $(TOX)
 	rm -rf dist/python *.egg-info/SOURCES.txt */*.egg-info/SOURCES.txt
 	$(TOX) run -e dist
+
+# The source archive contains HEAD and the packages contain the working tree, so
+# the two must agree. The Debian packages come first: their script checks the host.
+release: VERSION = $(shell sed -n 's/^version = //p' setup.cfg)
+release: | needs
+	@[ "$${RELEASE_TAG:-$(VERSION)}" = '$(VERSION)' ] || \
+	  { echo "Error: the tag is $$RELEASE_TAG, but the version in setup.cfg is $(VERSION)."; exit 1; }
+	@changes=$$(git status --porcelain) && [ -z "$$changes" ] || \
+	  { echo 'Error: "make release" needs a git clone without changes. See "git status".'; exit 1; }
+	rm -rf dist .cache/docs
+	deploy/debian/build
+	deploy/debian/build --compute
+	$(MAKE) dist docs
+	$(VENV)/bin/pytest -q tests/unit/test_version.py
+	mv dist/python/* dist && rmdir dist/python
+	tar -czf dist/glance_geo-$(VERSION)-manual.tar.gz -C .cache --owner=0 --group=0 \
+	  --exclude=.doctrees --transform='s/^docs/glance_geo-$(VERSION)-manual/' docs
+	git archive --prefix=glance_geo/ -o dist/glance_geo-$(VERSION)-source.tar.gz HEAD
+	cd dist && sha256sum -- * > SHA256SUMS
 
 bench: $(STAMP)
 	$(INSTALL) -r tools/bench-requirements.txt
