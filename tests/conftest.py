@@ -15,6 +15,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / 'tools'))
 
 from geolab import apart, layout, planning, processes  # noqa: E402
 
+# Isolate the tests from a real site that may run on this machine. This must
+# precede the import of stevedore, which then chooses its cache directory.
+apart.become_apart()
+
 from glance_geo.db.records import fence  # noqa: E402
 from tests.support import kubo, library_costs, preloaded, seeds  # noqa: E402
 
@@ -25,8 +29,6 @@ pytest_plugins = [
     'tests.support.suites',
 ]
 
-# Isolate the tests from a real site that may run on this machine.
-apart.become_apart()
 # Give each pytest-xdist worker its own range of ports.
 if worker := os.environ.get('PYTEST_XDIST_WORKER'):
     number = int(worker.removeprefix('gw'))
@@ -68,7 +70,7 @@ def pytest_collection_finish():
 
 @pytest.fixture(scope='session', autouse=True)
 def fences(tmp_path_factory):
-    """Keep the fence files of test sites out of this host's /run."""
+    """Keep this process's fence files apart from those of other workers."""
     fence.DEFAULT_DIRECTORY = str(tmp_path_factory.mktemp('fences'))
 
 

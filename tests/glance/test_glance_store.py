@@ -36,6 +36,7 @@ default_backend = geo
 geo_store_datadir = {directory}/chunks
 [glance_geo]
 site_name = paris
+metadata_backend = memory://
 agent_socket =
 location_keys_file = {directory}/location.keys
 """)

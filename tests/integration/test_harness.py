@@ -1,11 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Test infrastructure: seeds, and ports for parallel runs."""
+"""Test infrastructure: seeds, ports for parallel runs, and default paths."""
+
+import os
+from pathlib import Path
 
 import hypothesis
 import pytest
-from geolab import planning
+from geolab import apart, planning
 
-from tests.support import seeds, servers
+from tests.support import preloaded, seeds, servers
 
 
 def test_a_test_has_one_seed_unless_another_is_asked_for(monkeypatch):
@@ -55,3 +58,17 @@ def test_ports_come_from_the_assigned_range_without_repeats(monkeypatch):
     assert not first & rest and first | rest <= set(range(20000, 20020))
     with pytest.raises(RuntimeError, match=planning.PORTS_VARIABLE):
         servers.free_port()
+
+
+def test_programs_do_not_write_to_the_default_directories(tmp_path):
+    program = (
+        'from glance_geo.assembly import metadata\n'
+        'from glance_geo.cmd import configuration\n'
+        'records = metadata.records(configuration.read([], "test"))\n'
+        'print(records.backend.file)'
+    )
+    result = preloaded.run_python(
+        program, tmp_path, OS_GLANCE_GEO__SITE_NAME='paris'
+    )
+    expected = Path(os.environ[apart.SCRATCH], 'metadata.db').resolve()
+    assert result.stdout.split() == [str(expected)], result.stderr

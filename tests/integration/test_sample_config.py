@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """The sample configuration matches the options and is usable."""
 
+import os
 import subprocess
 import sys
 from pathlib import Path
+
+from geolab import apart
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -20,6 +23,7 @@ def test_the_sample_is_up_to_date(tmp_path):
             '--output-file',
             str(generated),
         ],
+        env={**os.environ, apart.SCRATCH: ''},  # keeps the real defaults
         check=True,
         capture_output=True,
     )

@@ -2,9 +2,11 @@
 """The system's Chromium, headless."""
 
 import contextlib
+import os
 import shutil
 
 import pytest
+from geolab import apart
 
 _TIMEOUT_MS = 90_000
 
@@ -20,6 +22,8 @@ def chromium():
     with playwright.sync_playwright() as driver:
         browser = driver.chromium.launch(
             executable_path=program,
+            # Chromium keeps its crash reports there, even with a new profile.
+            env={**os.environ, 'XDG_CONFIG_HOME': os.environ[apart.SCRATCH]},
             args=[
                 '--disable-gpu',
                 '--no-proxy-server',

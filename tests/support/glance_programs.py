@@ -19,6 +19,7 @@ driver = {driver}
 site_name = {site}
 metadata_backend = {metadata}
 agent_socket = {directory}/agent.sock
+fence_dir = {directory}
 {more}
 """
 

@@ -5,6 +5,8 @@ A leaked thread or process competes with every later test for the CPU, so the
 failure that it causes appears far from its cause. The check runs after each
 module. Resources that are meant to outlive a module are exempt: those started
 by package or session fixtures, and those started within ``shared()``.
+
+A module also fails if one of glance_geo's default directories appears.
 """
 
 import contextlib
@@ -24,6 +26,10 @@ from tests.support.polling import poll
 
 EXIT_SECONDS = 30
 """How long a thread or process that was told to stop may take to exit."""
+
+DEFAULT_DIRECTORIES = [
+    f'{parent}/glance-geo' for parent in ('/etc', '/run', '/var/lib')
+]
 
 Resource = threading.Thread | str
 """A thread, or the description of a process or a lab."""
@@ -78,6 +84,19 @@ def no_leaks(request):
         pytest.fail(
             f'{request.node.nodeid} left these running; stop them in the '
             f'test or fixture that starts them:\n' + '\n'.join(descriptions),
+            pytrace=False,
+        )
+
+
+@pytest.fixture(scope='module', autouse=True)
+def no_default_directories(request):
+    """Fail if the module creates a directory that belongs to a real site."""
+    absent = [path for path in DEFAULT_DIRECTORIES if not os.path.exists(path)]
+    yield
+    if created := list(filter(os.path.exists, absent)):
+        pytest.fail(
+            f'{request.node.nodeid} or a module in another worker created '
+            f'{", ".join(created)}: remove it, and use paths below tmp_path',
             pytrace=False,
         )
 

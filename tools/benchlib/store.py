@@ -84,6 +84,7 @@ geo_store_datadir = {directory}/chunks
 filesystem_store_datadir = {directory}/files
 [glance_geo]
 site_name = bench
+metadata_backend = sqlite:///{directory}/metadata.db
 agent_socket =
 location_keys_file = {directory}/keys
 """)

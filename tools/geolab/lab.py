@@ -495,6 +495,7 @@ class Lab:
         environment = {
             **apart.environment(self.sites[site]['config_dir']),
             **self.sites[site]['env'],
+            **processes.xdg_variables(self.directory),
             **(accounts.environment(user) if user else {}),
             'PATH': os.pathsep.join((bin_dir, os.environ['PATH'])),
         }

@@ -46,6 +46,7 @@ driver = glance_geo
 site_name = {site}
 metadata_backend = {metadata}
 agent_socket = {directory}/run/agent.sock
+fence_dir = {directory.parent}/run
 listen = {listen}
 peers = {peers}
 ca_file = {directory}/etc/keys/ca.crt

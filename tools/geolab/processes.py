@@ -84,6 +84,16 @@ def check(command, env=None):
     return result.stdout
 
 
+def xdg_variables(directory):
+    """Return the variables that keep gunicorn's control socket and the
+    libraries' caches in a lab's directory, and out of the user's home.
+    """
+    return {
+        'XDG_RUNTIME_DIR': str(directory),
+        'XDG_CACHE_HOME': f'{directory}/.cache',
+    }
+
+
 def start(directory, role, command, log, env=None, netns=None):
     """Start a process in its own session; return it.
 
@@ -99,6 +109,7 @@ def start(directory, role, command, log, env=None, netns=None):
         MARK: str(directory),
         ROLE: role,
         'SPT_NOENV': '1',
+        **xdg_variables(directory),
     }
     Path(log).parent.mkdir(parents=True, exist_ok=True)
     with open(log, 'ab') as output:

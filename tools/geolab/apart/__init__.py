@@ -9,16 +9,25 @@ If this package's directory is on ``PYTHONPATH`` and
 ``GLANCE_GEO_CONFIG_PLACE`` is set, ``sitecustomize`` restricts the search to
 the directory in that variable. The user's credentials and options for other
 clouds are also removed from the environment.
+
+In tests and benchmarks, a temporary directory also replaces the default
+directories to which glance_geo writes. A configuration that omits a path
+therefore cannot create or open the machine's own database.
 """
 
+import atexit
 import importlib.abc
 import importlib.util
 import os
+import re
+import shutil
 import sys
+import tempfile
 from pathlib import Path
 
 PLACE = 'GLANCE_GEO_CONFIG_PLACE'
-_MODULE = 'oslo_config.cfg'
+SCRATCH = 'GLANCE_GEO_SCRATCH'
+_WRITTEN = re.compile(r'(/var/lib|/run)/glance-geo')
 _TOOLS = Path(__file__).resolve().parents[2]
 NOWHERE = Path(__file__).resolve().parent / 'nowhere'
 """A directory that does not exist."""
@@ -52,42 +61,73 @@ def environment(place=NOWHERE, given=None):
 
 
 def become_apart():
-    """Isolate this process and its children from /etc/glance."""
+    """Isolate this process and its children from the machine's own site."""
     isolated = environment()
     os.environ.clear()
     os.environ.update(isolated)
+    if SCRATCH not in os.environ:
+        scratch = tempfile.mkdtemp(prefix='geo-')
+        os.chmod(scratch, 0o755)  # noqa: S103, tests also run as other users
+        atexit.register(_remove_scratch, scratch, os.getpid())
+        os.environ[SCRATCH] = os.environ['XDG_RUNTIME_DIR'] = scratch
+        os.environ['XDG_CACHE_HOME'] = str(_TOOLS.parent / '.cache' / 'xdg')
     keep_apart()
 
 
+def _remove_scratch(scratch, owner_pid):
+    if os.getpid() == owner_pid:  # A forked child inherits the exit handlers.
+        shutil.rmtree(scratch, ignore_errors=True)
+
+
 def keep_apart(place=NOWHERE):
-    """Restrict oslo.config in this process to searching one directory."""
+    """Restrict oslo.config in this process to searching one directory, and
+    move glance_geo's default directories to ``$GLANCE_GEO_SCRATCH``.
+    """
 
-    def only_there(project=None):
-        return [str(place)]
+    def restrict_search(cfg):
+        if not hasattr(cfg, '_get_config_dirs'):
+            raise SystemExit(
+                'this release of oslo.config has no _get_config_dirs: labs '
+                'cannot be isolated from /etc/glance'
+            )
+        cfg._get_config_dirs = lambda project=None: [str(place)]
 
-    if _MODULE in sys.modules:
-        _replace(sys.modules[_MODULE], only_there)
-    else:
-        sys.meta_path.insert(0, _ConfigImportHook(only_there))
+    def move_defaults(options):
+        for option in options:
+            if _WRITTEN.search(str(option.default)):
+                option.default = _WRITTEN.sub(scratch, option.default)
 
-
-def _replace(module, only_there):
-    if not hasattr(module, '_get_config_dirs'):
-        raise SystemExit(
-            f'this release of {_MODULE} has no _get_config_dirs: labs cannot '
-            'be isolated from /etc/glance'
+    _after_import('oslo_config.cfg', restrict_search)
+    if scratch := os.environ.get(SCRATCH):
+        _after_import(
+            'glance_geo.conf.options',
+            lambda module: move_defaults(module.site_opts),
         )
-    module._get_config_dirs = only_there
+        _after_import(
+            'glance_geo.conf.store_options',
+            lambda module: move_defaults(module.store_opts),
+        )
+        _after_import(
+            'glance_geo.db.records.fence',
+            lambda module: setattr(module, 'DEFAULT_DIRECTORY', scratch),
+        )
 
 
-class _ConfigImportHook(importlib.abc.MetaPathFinder):
-    """An import hook that patches oslo.config's search path on import."""
+def _after_import(name, patch):
+    if name in sys.modules:
+        patch(sys.modules[name])
+    else:
+        sys.meta_path.insert(0, _ImportHook(name, patch))
 
-    def __init__(self, only_there):
-        self._only_there = only_there
+
+class _ImportHook(importlib.abc.MetaPathFinder):
+    """Calls ``patch(module)`` once a module has been imported."""
+
+    def __init__(self, name, patch):
+        self._name, self._patch = name, patch
 
     def find_spec(self, name, path=None, target=None):
-        if name != _MODULE:
+        if name != self._name:
             return None
         sys.meta_path.remove(self)
         spec = importlib.util.find_spec(name)
@@ -95,9 +135,9 @@ class _ConfigImportHook(importlib.abc.MetaPathFinder):
             return spec
         load = spec.loader.exec_module
 
-        def load_and_replace(module):
+        def load_and_patch(module):
             load(module)
-            _replace(module, self._only_there)
+            self._patch(module)
 
-        spec.loader.exec_module = load_and_replace  # type: ignore
+        spec.loader.exec_module = load_and_patch  # type: ignore
         return spec
