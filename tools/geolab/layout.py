@@ -136,7 +136,7 @@ def shipped_paste(code=None):
     raise LabError('glance-api-paste.ini is not where Glance installs it')
 
 
-def _write_paste(path, geo_api, code, has_cache):
+def _write_paste(path, geo_api=False, code=None, has_cache=False):
     paste = configparser.ConfigParser(interpolation=None)
     paste.optionxform = str  # type: ignore
     paste.read(shipped_paste(code))
