@@ -177,7 +177,7 @@ def open_records(conf: cfg.ConfigOpts, keys: RecordKeys) -> RecordStore:
 
     url = _url(conf)
     return SQLRecords(
-        open_backend(url, shared=True),
+        open_backend(url, record_version=True, shared=True),
         conf[options.GROUP].site_name,
         SQLSource(url),
         keys,

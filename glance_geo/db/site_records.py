@@ -40,7 +40,7 @@ def open_records(
     :param options: passed to the backend
     :raises ConfigurationInvalid: the URL is invalid or the backend is unusable
     """
-    backend = open_backend(url, node=node, **options)
+    backend = open_backend(url, record_version=True, node=node, **options)
     records = RecordStore(
         backend,
         site,

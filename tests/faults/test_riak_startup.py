@@ -84,10 +84,8 @@ def test_quorums_are_compared_with_the_bucket(riak):
     start(riak, 'w=4')
     with pytest.raises(errors.ConfigurationInvalid, match='property pw=6'):
         start(riak, 'pw=default')
-    reader = open_backend(riak.url(options='r=6'), read_only=True)
     with pytest.raises(errors.ConfigurationInvalid, match='n_val 5'):
-        reader.get('image/1')
-    reader.close()
+        open_backend(riak.url(options='r=6'), read_only=True)
 
 
 def test_bitcask_is_refused(riak):
@@ -128,6 +126,12 @@ def test_degraded_cluster_starts_and_gets_no_stray_key(riak, fault, options):
     vars(riak.ring).update(killed=set(), hung=set(), apart=set())
     riak.ring.hand_off()
     assert not keys(riak, b'glance_geo')
+
+
+@pytest.mark.parametrize('fault', DEGRADED)
+def test_degraded_cluster_starts_without_a_schema_version(riak, fault):
+    vars(riak.ring).update(DEGRADED[fault])
+    open_backend(riak.url(0), record_version=True).close()
 
 
 def test_healthy_start_leaves_no_key_in_any_bucket(riak):

@@ -37,7 +37,8 @@ def version_markers():
 def persistent_backends():
     """Return the names of the metadata backends that store data."""
     modules = pkgutil.iter_modules(backends.__path__)
-    return {module.name for module in modules} - {'memory', 'server_url'}
+    others = {'memory', 'schema_version', 'server_url'}
+    return {module.name for module in modules} - others
 
 
 def peer_messages():

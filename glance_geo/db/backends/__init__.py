@@ -2,7 +2,8 @@
 """Metadata backends, one per database product, selected by URL scheme.
 
 The backends are ``memory``, ``sqlite``, ``redis``, ``riak`` and ``sql``.
-``server_url`` parses the URLs of Redis and Riak.
+``server_url`` parses the URLs of Redis and Riak. ``schema_version`` rejects a
+database with an unknown layout.
 
 Each provides ``open_backend(url, **requirements)``. Other packages can add a
 backend by registering such a function, named after its URL scheme, in the
@@ -21,8 +22,9 @@ from importlib import metadata
 from typing import Any
 
 from glance_geo import drivers
-from glance_geo.core import errors
-from glance_geo.core.interfaces.backend import MetadataBackend
+from glance_geo.core import errors, urls
+from glance_geo.core.interfaces.backend import MetadataBackend, Trait
+from glance_geo.db.backends import schema_version
 
 NAMESPACE = 'glance_geo.metadata_backends'
 
@@ -34,16 +36,29 @@ def _entry_points() -> dict[str, metadata.EntryPoint]:
     }
 
 
-def open_backend(url: str, **requirements: Any) -> MetadataBackend:
+def open_backend(
+    url: str, *, record_version: bool = False, **requirements: Any
+) -> MetadataBackend:
     """Open the metadata backend that the scheme of ``url`` selects.
 
+    :param record_version: store the schema version in a database server that
+        has none
     :param requirements: ``node`` is the name of the calling node;
         ``read_only`` opens an existing database without creating or writing
         anything
     :raises ConfigurationInvalid: the scheme is unknown, its client library is
-        missing, or the backend rejects the URL or the database
+        missing, the backend rejects the URL or the database, or the
+        database has an unknown schema version
     """
-    return _opener(url)(url, **requirements)
+    backend = _opener(url)(url, **requirements)
+    if Trait.SHARED in backend.traits:
+        try:
+            name = urls.without_secrets(url)
+            schema_version.check(backend, name, record_version)
+        except errors.GeoError:
+            backend.close()
+            raise
+    return backend
 
 
 def check_url(url: str, node: str | None) -> None:

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from glance_geo.core import errors
+from glance_geo.db.backends import schema_version
 from glance_geo.db.backends.sqlite import rows
 from glance_geo.disk import free_space, ownership, probe, sqlite
 
@@ -277,10 +278,7 @@ class SQLiteFile:
                 errno.ENOENT, 'No metadata database', self._path
             )
         if version != _SCHEMA_VERSION:
-            raise errors.ConfigurationInvalid(
-                f'metadata_backend: {self._path} has schema version '
-                f'{version}; this release reads {_SCHEMA_VERSION}'
-            )
+            raise schema_version.unknown(self._path, version, _SCHEMA_VERSION)
 
     def _reject_foreign_database(self) -> None:
         """Reject another application's database before anything modifies it.
