@@ -8,10 +8,9 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core import errors
-from tests.support import agents, browsers, status_sites
+from tests.support import browsers, status_sites
 
 expect = pytest.importorskip('playwright.sync_api').expect
-authority = agents.authority  # a fixture
 site = status_sites.site  # a fixture
 
 MARKUP = '"><img src=x onerror=alert(1)><script>alert(1)</script>'
@@ -140,10 +139,8 @@ def test_stale_data_is_marked_as_stale(browser, site, monkeypatch):
         expect(error_banner).to_be_hidden()
 
 
-def test_one_failing_site_is_found_among_500(
-    browser, tmp_path, authority, rng, request
-):
-    site = status_sites.among_500(tmp_path, authority, rng)
+def test_one_failing_site_is_found_among_500(browser, tmp_path, rng, request):
+    site = status_sites.among_500(tmp_path, rng)
     request.addfinalizer(site.stop)
     image = site.image('debian', geo_policy='everywhere')
     site.holds(image, 'edge-007', 5, state='failed', error='no route')

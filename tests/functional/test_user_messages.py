@@ -23,8 +23,8 @@ from glance_geo.db.records.replication_log import ReplicationLog
 from glance_geo.db.records.stability_rounds import StabilityTracker
 from glance_geo.plugins import geo_store
 from glance_geo.store.chunks.references import References
-from tests.support.agents import wait
 from tests.support.glance_tests import OnGeo
+from tests.support.polling import wait
 
 POISON = (
     '/run/secret/agent.sock',

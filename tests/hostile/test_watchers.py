@@ -10,10 +10,9 @@ import pytest
 
 from glance_geo.replication.monitoring.catalogue import View
 from glance_geo.replication.monitoring.page import WATCHERS_MAXIMUM, Board
-from tests.support import agents, status_sites
+from tests.support import status_sites
 from tests.support.labs import wait
 
-authority = agents.authority  # a fixture
 site = status_sites.site  # a fixture
 
 

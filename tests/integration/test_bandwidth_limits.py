@@ -1,268 +1,156 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P6: real agents obey bandwidth limits, and a limit on one link does not
-delay other links.
+"""P6: agents obey bandwidth limits and pauses, and a limit on one link does
+not delay other links.
 """
 
-import contextlib
 import random
-import threading
-import time
 
 import pytest
-from geolab import uploads
 
 from glance_geo.core import errors
 from glance_geo.core.replicas import fetch_order
-from glance_geo.core.transfer import blocks
 from glance_geo.core.transfer.priority import Priority
-from glance_geo.core.transfer.rates import RateSchedule
 from glance_geo.core.transfer.token_bucket import BURST_SECONDS
-from glance_geo.operations import transfers
-from glance_geo.replication.api.listeners import serve_local
-from glance_geo.replication.rpc.local_client import LocalAgent
-from glance_geo.replication.rpc.local_messages import (
-    PauseRequest,
-    ResumeRequest,
-)
-from glance_geo.replication.rpc.messages import BlockRequest, pack_mask
-from glance_geo.replication.transfer.throttle import ALL, Pauses
-from tests.support import agents
-from tests.support.agents import (
-    IMAGE,
-    data_of,
-    has_complete_replica,
-    read,
-    wait,
-)
+from tests.cloud.images import RequestFailed
+from tests.cloud.programs import CommandFailed
+from tests.cloud.replicas import MB, create_and_read
+from tests.cloud.transfers import FIRST_BLOCK, data_of, request_block
 
-authority = agents.authority  # a fixture
-sites = agents.sites  # a fixture
-RATE = 4_000_000
-SIZE = 9_000_000
+DATA = random.Random(3).randbytes(9 * MB)
 
 
 @pytest.fixture
-def seen(sites):
-    """An image whose record has reached all sites."""
-    paris, *others = sites
-    data = data_of(SIZE)
-    manifest = paris.create(data)
-    for site in others:
-        wait(lambda site=site: site.records.get('image', IMAGE))
-    return manifest, data
+def image(cloud):
+    paris, *_ = cloud
+    return create_and_read(cloud, paris, DATA)
 
 
-@pytest.mark.parametrize('end', ['where it is fetched', 'where it is given'])
-def test_p6_a_transfer_obeys_the_link_limit(sites, seen, end):
-    paris, rennes, _ = sites
-    manifest, data = seen
-    if end == 'where it is fetched':
-        rennes.agent.transfers.traffic.incoming.set_limits(
-            {'paris': RateSchedule(RATE)}
-        )
-    else:
-        paris.agent.transfers.traffic.outgoing.set_limits(
-            {'rennes': RateSchedule(RATE)}
-        )
-    began = time.monotonic()
-    assert read(rennes, manifest) == data
-    elapsed = time.monotonic() - began
-    assert elapsed > SIZE / RATE - BURST_SECONDS
-    for limiter, site in (
-        (rennes.agent.transfers.traffic.incoming, 'paris'),
-        (paris.agent.transfers.traffic.outgoing, 'rennes'),
-    ):
-        moved = limiter.state().bytes[site]
-        assert moved.keys() == {'read'}
-        assert SIZE <= moved['read'] < 1.02 * SIZE
+def counted_bytes(sender, receiver):
+    """Return the bytes by priority, as each end of a link counts them."""
+    return [
+        sender.status().transfers.sent.bytes[receiver.site],
+        receiver.status().transfers.received.bytes[sender.site],
+    ]
 
 
-def test_p6_range_reads_and_placement_are_counted_separately(sites, seen):
-    paris, rennes, _ = sites
-    manifest, data = seen
-    assert read(rennes, manifest, start=10, length=5) == data[10:15]
-    assert paris.agent.transfers.traffic.outgoing.state().bytes[
-        'rennes'
-    ].keys() == {'boot'}
-    rennes.agent.transfers.fetcher.pull(IMAGE, manifest)
-    for limiter, site in (
-        (rennes.agent.transfers.traffic.incoming, 'paris'),
-        (paris.agent.transfers.traffic.outgoing, 'rennes'),
-    ):
-        assert limiter.state().bytes[site].keys() == {'boot', 'placement'}
+def paused(rows):
+    return {row['name'] for row in rows if row['paused_since']}
 
 
-def test_p6_throttled_requests_do_not_occupy_workers(sites, seen):
-    """All requests of one site are throttled, and another site still reads at
-    full speed.
-    """
-    paris, rennes, nantes = sites
-    manifest, data = seen
-    paris.agent.transfers.traffic.outgoing.set_limits(
-        {'rennes': RateSchedule(1000)}
-    )
-    number = blocks.number_of(blocks.FIRST_CHUNK_LIST, 0)
-    request = BlockRequest(IMAGE, manifest, number, pack_mask(0xFFFF))
-    peer = rennes.agent.peers['paris']
+@pytest.mark.parametrize('end', ['sender', 'receiver'])
+def test_p6_a_transfer_obeys_the_link_limit(cloud, image, end):
+    paris, rennes, _ = cloud
+    own, other = (paris, rennes) if end == 'sender' else (rennes, paris)
+    own.reload(site_transfer_rate=f'{other.site} 1M')
+    started_at = cloud.environment.monotonic()
+    assert rennes.images.download(image) == DATA
+    seconds = cloud.environment.monotonic() - started_at
+    assert seconds > len(DATA) / MB - BURST_SECONDS
+    for counted in counted_bytes(paris, rennes):
+        assert counted.keys() == {'read'}
+        assert len(DATA) <= counted['read'] < 1.02 * len(DATA)
 
-    def ask():
-        with contextlib.suppress(errors.GeoError):  # when the test ends
-            peer.block(request)
 
+def test_p6_range_reads_and_placement_are_counted_separately(cloud, image):
+    paris, rennes, _ = cloud
+    assert rennes.images.download(image, 10, 5) == DATA[10:15]
+    assert [*map(set, counted_bytes(paris, rennes))] == [{'boot'}] * 2
+    paris.images.update(image, geo_policy='sites', geo_sites='rennes')
+    cloud.wait_for(lambda: rennes.has(image))
+    for counted in counted_bytes(paris, rennes):
+        assert counted.keys() == {'boot', 'placement'}
+
+
+@pytest.mark.real_time
+def test_p6_throttled_requests_do_not_occupy_workers(make_cloud):
+    """All requests of one site are throttled, and another site still reads."""
+    paris, rennes, nantes = cloud = make_cloud()
+    image = paris.images.create(DATA)
+    cloud.sync()
+    paris.reload(site_transfer_rate='rennes 1000')
+    data = data_of(paris, image)
     for _ in range(10):
-        threading.Thread(target=ask, daemon=True).start()
-    wait(
+        cloud.background(
+            request_block, rennes, paris, data, FIRST_BLOCK, 0xFFFF
+        )
+    cloud.wait_for(
+        lambda: paris.status().transfers.sent.waiting.get('read') == 10
+    )
+    cloud.wait_for(
         lambda: (
-            paris.agent.transfers.traffic.outgoing.state().waiting.get('read')
-            == 10
+            not paris.status().servers['peers'].thread_pools['data'].running
         )
     )
-    # Each request uses a worker only briefly, when it is granted bandwidth.
-    wait(lambda: paris.serving.state().thread_pools['data'].running == 0)
-    assert read(nantes, manifest) == data
-    peer.close()
+    assert nantes.images.download(image) == DATA
+    paris.reload(site_transfer_rate=None)
 
 
-@pytest.mark.parametrize('end', ['where it is fetched', 'where it is given'])
-@pytest.mark.parametrize('kind', ['site', 'image', 'all'])
-@pytest.mark.agent_settings(read_stall_timeout=1.0)
-def test_a_running_transfer_can_be_paused_and_resumed(sites, seen, end, kind):
-    paris, rennes, nantes = sites
-    # As a core site, nantes could relay the data over its own links.
-    nantes.serving.stop()
-    nantes.serving = None
-    manifest, data = seen
-    own, other = (paris, rennes) if 'given' in end else (rennes, paris)
-    request = {
-        'site': {'kind': 'site', 'name': other.name, 'names': []},
-        'image': {'kind': 'image', 'name': IMAGE, 'names': [IMAGE]},
-        'all': {'kind': 'site', 'name': ALL, 'names': []},
-    }[kind]
-    rennes.agent.transfers.traffic.incoming.set_limits(
-        {'paris': RateSchedule(1_000_000)}
-    )
-    failed = []
-
-    def begin():
-        try:
-            read(rennes, manifest)
-        except errors.ImageDataUnavailable as error:
-            failed.append(str(error))
-
-    reader = threading.Thread(target=begin)
-    reader.start()
-    wait(lambda: rennes.agent.transfers.writer.chunks_received > 5)
-    own.agent.transfers.traffic.pause(PauseRequest(**request))
-    reader.join(120)
-    assert 'paused' in failed[0]
-    assert not has_complete_replica(rennes, manifest)
-    own.agent.transfers.traffic.resume(
-        ResumeRequest(kind, request['name'])
-        if kind == 'site'
-        else ResumeRequest()
-    )
-    rennes.agent.transfers.traffic.set_limits(RateSchedule(), {})
-    assert read(rennes, manifest) == data
+@pytest.mark.parametrize('end', ['sender', 'receiver'])
+@pytest.mark.parametrize('scope', ['all', '--site', '--image'])
+def test_a_running_read_can_be_paused_and_resumed(cloud, image, end, scope):
+    paris, rennes, nantes = cloud
+    nantes.stop()  # It would relay the data.
+    rennes.restart(read_stall_timeout=1, transfer_rate='1M')
+    own, other = (paris, rennes) if end == 'sender' else (rennes, paris)
+    subject = other.site if scope == '--site' else image
+    read = cloud.background(rennes.images.download, image)
+    cloud.wait_for(lambda: rennes.status().chunks_received > 5)
+    own.run('transfer', 'pause', *([] if scope == 'all' else [scope, subject]))
+    cloud.wait_for(read.done)
+    with pytest.raises(RequestFailed, match='paused'):
+        read.result()
+    own.run('transfer', 'resume')
+    assert rennes.images.download(image) == DATA
 
 
-def test_a_pause_survives_an_agent_restart(sites, seen):
-    _, rennes, _ = sites
-    rennes.agent.transfers.traffic.pause(
-        PauseRequest(kind='site', name='paris', names=[])
-    )
-    reloaded = Pauses(rennes.agent.runtime.clock, rennes.records)
-    reloaded.reload()
-    with pytest.raises(errors.TransferPaused, match='site paris'):
-        reloaded.check('paris', IMAGE)
-    reloaded.check('nantes', IMAGE)
-    rennes.agent.transfers.traffic.resume(ResumeRequest())
-    signals = []
-    reloaded.changed.subscribe(lambda: signals.append(True))
-    reloaded.reload()
-    assert signals
-    reloaded.check('paris', IMAGE)
+def test_shutdown_aborts_requests_that_wait_for_bandwidth(cloud):
+    _, rennes, _ = cloud
+    rennes.reload(site_transfer_rate='paris 1000')
+    traffic = rennes.agent.transfers.traffic
+    ticket = traffic.incoming.create_ticket('paris', Priority.READ)
 
+    def receive_for_ever():
+        while True:
+            traffic.incoming.acquire(ticket, 100_000, lambda: None)
 
-def test_shutdown_aborts_requests_that_wait_for_bandwidth(sites, seen):
-    _, rennes, _ = sites
-    limiter = rennes.agent.transfers.traffic.incoming
-    limiter.set_limits({'paris': RateSchedule(1000)})
-    ticket = limiter.create_ticket('paris', Priority.READ)
-    while limiter.try_acquire(ticket, 100_000)[0]:
-        pass
-    threading.Timer(0.2, rennes.agent.transfers.traffic.stop).start()
+    receiving = cloud.background(rennes.agent_program.run, receive_for_ever)
+    cloud.sleep(1)
+    traffic.stop()
+    cloud.wait_for(receiving.done, 5)
     with pytest.raises(errors.Unreachable, match='is shutting down'):
-        limiter.acquire(ticket, 100_000, lambda: None)
+        receiving.result()
 
 
-def test_pause_and_resume_apply_to_the_named_site_or_image(
-    sites, seen, tmp_path
-):
-    _, rennes, _ = sites
-    image = rennes.records.get('image', IMAGE)
-    path = str(tmp_path / 'agent.sock')
-    serving = serve_local(rennes.agent.local_server, path)
-    agent = LocalAgent(path)
-    with pytest.raises(errors.ConfigurationInvalid, match='no site pari '):
-        transfers.pause(agent, 'pari')
-    with pytest.raises(errors.ConfigurationInvalid, match='is not paused'):
-        transfers.resume(agent, 'paris')
-    transfers.pause(agent, 'paris')
-    entries = transfers.pause(agent, image=image)
-    assert {entry.name for entry in entries if entry.paused_since} == {
-        'paris',
-        IMAGE,
-    }
-    assert transfers.pause(agent, 'paris') == entries
-    entries = transfers.resume(agent, image=IMAGE)
-    assert {entry.name for entry in entries if entry.paused_since} == {'paris'}
-    entries = transfers.resume(agent)
-    assert not any(entry.paused_since for entry in entries)
-    serving.stop()
+def test_pause_and_resume_apply_to_the_named_site_or_image(cloud, image):
+    _, rennes, _ = cloud
+    with pytest.raises(CommandFailed, match='no site pari '):
+        rennes.run('transfer', 'pause', '--site', 'pari')
+    with pytest.raises(CommandFailed, match='is not paused'):
+        rennes.run('transfer', 'resume', '--site', 'paris')
+    rennes.run('transfer', 'pause', '--site', 'paris')
+    rows = rennes.run('transfer', 'pause', '--image', image)
+    assert paused(rows) == {'paris', image}
+    assert rennes.run('transfer', 'pause', '--site', 'paris') == rows
+    rennes.restart()
+    rows = rennes.run('transfer', 'resume', '--image', image)
+    assert paused(rows) == {'paris'}
+    assert not paused(rennes.run('transfer', 'resume'))
 
 
 def test_p6_a_tiny_limit_does_not_delay_pulls_over_other_links(
-    sites, monkeypatch
+    cloud, rng, monkeypatch
 ):
-    """Large images are pulled one after another, and the number of concurrent
-    pulls is limited.
-    """
+    """Large images are pulled one after another over each link."""
     monkeypatch.setattr(fetch_order, 'LARGE_BYTES', 1000)
-    paris, rennes, nantes = sites
-    rennes.agent.transfers.traffic.set_limits(
-        RateSchedule(), {'paris': RateSchedule(1000)}
-    )
-
-    def create(site, image, size):
-        manifest = uploads.create(
-            site.records,
-            site.store,
-            site.name,
-            image,
-            random.Random(image).randbytes(size),
-            # No other site has a replica to serve over another link.
-            geo_policy='sites',
-            geo_sites='rennes',
-        )
-        site.agent.sync_service.written()
-        return manifest
-
-    slow = [IMAGE[:-1] + str(digit) for digit in range(6)]
-    for at, image in enumerate(slow):
-        create(paris, image, 1_000_000 + at)
-    limiter = rennes.agent.transfers.traffic.incoming
-    wait(lambda: limiter.saturating_images().get('paris') in slow)
-    other = IMAGE.replace('1', '2')
-    manifest = create(nantes, other, 3_000_000)
-
-    def has_come():
-        here, total, _ = rennes.store.view([other], manifest).chunk_counts()
-        return total and here == total
-
-    wait(has_come, 120)
-    fetches = agents.fetches_of(rennes)
-    # A link counts as saturated for only 5 s after each wait for bandwidth.
-    wait(lambda: fetches.is_running(limiter.saturating_images().get('paris')))
-    assert len(fetches.running()) <= 3
-    rennes.agent.transfers.traffic.set_limits(RateSchedule(), {})
-    wait(lambda: not fetches, 120)
+    paris, rennes, nantes = cloud
+    rennes.reload(site_transfer_rate='paris 1000')
+    placement = {'geo_policy': 'sites', 'geo_sites': 'rennes'}
+    slow = [
+        paris.images.create(rng.randbytes(MB), **placement) for _ in range(6)
+    ]
+    cloud.sleep(15)
+    other = nantes.images.create(rng.randbytes(3 * MB), **placement)
+    cloud.wait_for(lambda: rennes.has(other), 30)
+    assert 1 <= rennes.status().pulls['pulling'] <= 3
+    rennes.reload(site_transfer_rate=None)
+    cloud.wait_for(lambda: all(map(rennes.has, slow)))

@@ -18,10 +18,10 @@ from glance_geo.operations import backups
 from glance_geo.operations.adoption.verification import GeoStore
 from glance_geo.operations.image_restore import ImageRestorer
 from glance_geo.store.chunks.chunkstore import ChunkStore
-from tests.support import agents, signed_sites
+from tests.support import signed_sites
 from tests.support.backups import Paris
 from tests.support.callers import ADMIN
-from tests.support.chunks import IMAGE, OTHER, data_of
+from tests.support.chunks import IMAGE, OTHER, data_of, read_local
 from tests.support.observed_time import observe
 from tests.support.packs import THIRD, flip_data
 from tests.support.signed_sites import prop
@@ -96,7 +96,7 @@ def test_p10_a_destroyed_image_is_restored(paris, cloud, tmp_path, site):
         result = restore(paris, IMAGE, at=target)
         assert not result.failed
         new = result.restored[IMAGE]
-        assert agents.read_local(target, new) == DATA
+        assert read_local(target, new) == DATA
     cloud.converge()
     record, values = (
         cloud['paris'].get('image', new),
@@ -128,9 +128,7 @@ def test_an_image_that_is_deleted_during_a_backup_is_kept(paris, monkeypatch):
         backups, '_active_images', lambda _: destroy(paris) or set()
     )
     paris.save()
-    assert (
-        agents.read_local(paris, restore(paris, IMAGE).restored[IMAGE]) == DATA
-    )
+    assert read_local(paris, restore(paris, IMAGE).restored[IMAGE]) == DATA
 
 
 def test_p4_a_full_restore_omits_retained_images(paris):
@@ -163,9 +161,7 @@ def test_an_interrupted_restore_creates_one_image(paris, monkeypatch):
 def test_an_unrelated_image_with_the_new_id_is_not_the_copy(paris):
     paris.save()
     paris.create(restore(paris, IMAGE, dry_run=True).restored[IMAGE], b'evil')
-    assert (
-        agents.read_local(paris, restore(paris, IMAGE).restored[IMAGE]) == DATA
-    )
+    assert read_local(paris, restore(paris, IMAGE).restored[IMAGE]) == DATA
 
 
 @pytest.mark.parametrize(

@@ -14,7 +14,7 @@ import glance_geo
 from glance_geo.disk import ownership, sqlite
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.upload import upload
-from tests.support.agents import IMAGE
+from tests.support.chunks import IMAGE
 from tests.support.membership import bootstrap
 from tests.support.migrations import command
 

@@ -5,135 +5,113 @@ A read succeeds even if the store is at its limit, or the disk is full or
 read-only.
 """
 
-import io
+import errno
+import itertools
+import random
+from unittest import mock
 
 import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.sources import ReadPosition
-from glance_geo.replication.api.listeners import serve_local
-from glance_geo.replication.rpc.local_client import LocalAgent
-from glance_geo.store.chunks import packs
+from glance_geo.replication.rpc import local_client
+from glance_geo.store.chunks.chunkstore import ChunkStore
+from glance_geo.store.chunks.damaged import DamagedChunks
+from glance_geo.store.chunks.packs import PackWriter
 from glance_geo.store.chunks.view import LocalChunkView
-from glance_geo.store.download import ImageReader
-from glance_geo.store.upload import upload
-from tests.support import agents
-from tests.support.agents import IMAGE, data_of, read, wait
+from tests.cloud.images import RequestFailed
+from tests.cloud.replicas import MB, create_and_read
+from tests.cloud.transfers import data_of
+from tests.support.packs import flip_data
 
-authority = agents.authority  # fixtures
-sites = agents.sites
-OTHER = '22222222-2222-3333-4444-555555555555'
+DATA = random.Random(3).randbytes(9 * MB)
 
 
-def _at_its_limit(site, monkeypatch):
-    upload(
-        site.store, OTHER, '0' * 16, io.BytesIO(b'x' * 5000), 5000, 'sha512'
+def _at_its_limit(store, patch):
+    patch.setattr(store, 'limit', 1)
+
+
+def _disk_full(store, patch):
+    patch.setattr(store.directory, 'free_bytes', lambda: -1)
+
+
+def _disk_fills_up(store, patch):
+    append, calls = PackWriter.append, itertools.count()
+
+    def append_until_full(*arguments):
+        if next(calls) >= 30:
+            raise OSError(errno.ENOSPC, 'No space left on device')
+        return append(*arguments)
+
+    patch.setattr(PackWriter, 'append', append_until_full)
+
+
+def _read_only(store, patch):
+    refuse = mock.Mock(side_effect=errors.StoreUnusable('read-only'))
+    patch.setattr(store, 'session', refuse)
+    patch.setattr(store, 'add_replica', refuse)
+
+
+def _index_full(store, patch):
+    refuse = mock.Mock(side_effect=errors.StoreFull('disk full'))
+    patch.setattr(store, 'add_replica', refuse)
+
+
+@pytest.fixture
+def cloud(make_cloud):
+    return make_cloud(
+        'paris', 'rennes', transfer_encoding='stored', read_stall_timeout=0
     )
-    site.store.limit = 1
-
-
-def _disk_full(site, monkeypatch):
-    monkeypatch.setattr(site.store.directory, 'free_bytes', lambda: -1)
-
-
-def _disk_fills_up(site, monkeypatch):
-    """Make the disk fill up during the fetch."""
-    append, count = packs.PackWriter.append, [0]
-
-    def full(self, *arguments):
-        count[0] += 1
-        if count[0] > 30:
-            raise OSError(28, 'No space left on device')
-        return append(self, *arguments)
-
-    monkeypatch.setattr(packs.PackWriter, 'append', full)
-
-
-def _read_only(site, monkeypatch):
-    def refuse(*arguments):
-        raise errors.StoreUnusable('the disk is read-only')
-
-    monkeypatch.setattr(site.store, 'session', refuse)
-    monkeypatch.setattr(site.store, 'add_replica', refuse)
-
-
-def _index_full(site, monkeypatch):
-    def refuse(*arguments):
-        raise errors.StoreFull('disk full')
-
-    monkeypatch.setattr(site.store, 'add_replica', refuse)
-
-
-STORAGE_FAULTS = {
-    'at its limit': _at_its_limit,
-    'disk full': _disk_full,
-    'disk fills up': _disk_fills_up,
-    'read-only': _read_only,
-    'index full': _index_full,
-}
 
 
 @pytest.fixture
-def pair(sites):
-    """Return a site with an image, and a site with only its metadata."""
-    paris, rennes, _ = sites
-    data = data_of(9_000_000)
-    manifest = paris.create(data)
-    wait(lambda: rennes.records.get('image', IMAGE))
-    return paris, rennes, manifest, data
+def image(cloud):
+    paris, _ = cloud
+    return create_and_read(cloud, paris, DATA)
 
 
 @pytest.fixture
-def through(pair, tmp_path):
-    """Return the client through which glance-api calls the agent of rennes."""
-    rennes = pair[1]
-    path = str(tmp_path / 'agent.sock')
-    serving = serve_local(rennes.agent.local_server, path)
-    yield LocalAgent(path)
-    serving.stop()
+def store(cloud):
+    """The chunk store into which the agent of rennes writes."""
+    _, rennes = cloud
+    return rennes.agent.transfers.writer.store
 
 
-@pytest.mark.parametrize('unable', STORAGE_FAULTS.values(), ids=STORAGE_FAULTS)
+@pytest.mark.parametrize(
+    'fault',
+    [_at_its_limit, _disk_full, _disk_fills_up, _read_only, _index_full],
+)
 def test_p3_a_read_succeeds_if_chunks_cannot_be_stored(
-    pair, through, unable, monkeypatch
+    cloud, image, store, fault
 ):
-    paris, rennes, manifest, data = pair
-    unable(rennes, monkeypatch)
-    for start, length in ((0, None), (5_000_000, 100_000), (0, None)):
-        reader = ImageReader(rennes.store, IMAGE, manifest, through)
-        stop = None if length is None else start + length
-        assert b''.join(reader.read(start, length)[0]) == data[start:stop]
-    assert rennes.agent.status().chunks_passed_through > 100
+    paris, rennes = cloud
+    rennes.images.create(b'an upload, which cannot be evicted')
+    with pytest.MonkeyPatch.context() as patch:
+        fault(store, patch)
+        for start, length in ((0, None), (5 * MB, 100_000), (0, None)):
+            part = rennes.images.download(image, start, length)
+            assert part == DATA[start:][:length]
+    assert rennes.status().chunks_passed_through > 100
     # The chunks are stored as soon as that is possible again.
-    monkeypatch.undo()
-    rennes.store.limit = 0
-    assert read(rennes, manifest) == data
-    paris.serving.stop()
-    paris.serving = None
-    assert read(rennes, manifest) == data
+    assert rennes.images.download(image) == DATA
+    paris.kill()
+    assert rennes.images.download(image) == DATA
 
 
-def test_p7_pass_through_obeys_placement(pair, monkeypatch):
-    paris, rennes, manifest, _ = pair
-    _disk_full(rennes, monkeypatch)
-    paris.records.update(
-        'image',
-        IMAGE,
-        lambda present: {
-            'prop:geo_policy': {'value': 'local', 'removed': False}
-        },
-    )
-    paris.agent.sync_service.written()
-    wait(
-        lambda: 'prop:geo_policy' in rennes.records.get('image', IMAGE).fields
-    )
-    with pytest.raises(errors.PlacementForbidden):
-        read(rennes, manifest)
+def test_p7_pass_through_obeys_placement(cloud, image, store, monkeypatch):
+    paris, rennes = cloud
+    _disk_full(store, monkeypatch)
+    paris.images.update(image, geo_policy='local')
+    cloud.sync()
+    with pytest.raises(RequestFailed, match='HTTP 403'):
+        rennes.images.download(image)
 
 
-def test_p2_pass_through_rejects_corrupt_chunks(pair, monkeypatch):
-    _, rennes, manifest, _ = pair
-    _disk_full(rennes, monkeypatch)
+def test_p2_pass_through_rejects_corrupt_chunks(
+    cloud, image, store, monkeypatch
+):
+    _, rennes = cloud
+    _disk_full(store, monkeypatch)
     load = LocalChunkView.load_unverified
 
     def flipped(view, places):
@@ -143,50 +121,42 @@ def test_p2_pass_through_rejects_corrupt_chunks(pair, monkeypatch):
         }
 
     monkeypatch.setattr(LocalChunkView, 'load_unverified', flipped)
-    with pytest.raises(
-        errors.ImageDataUnavailable, match='does not match the hash'
-    ):
-        read(rennes, manifest)
+    with pytest.raises(RequestFailed, match='paris sent an invalid response'):
+        rennes.images.download(image)
 
 
-def test_p2_pass_through_bypasses_a_corrupt_local_chunk(pair, monkeypatch):
+def test_p2_pass_through_bypasses_a_corrupt_local_chunk(
+    cloud, image, store, monkeypatch
+):
     """The store is full or read-only, and contains an unreadable chunk."""
-    paris, rennes, manifest, data = pair
-    assert read(rennes, manifest) == data
-    rennes.agent.transfers.fetcher.close_idle_sessions(force=True)
-    for path in rennes.store.pack_files():
-        content = bytearray(path.read_bytes())
-        content[len(content) // 2] ^= 1
-        path.write_bytes(content)
-
-    def refuse(*arguments):
-        raise errors.StoreFull('disk full')
-
-    monkeypatch.setattr(rennes.store.damaged, 'quarantine', refuse)
-    monkeypatch.setattr(rennes.store, 'session', refuse)
-    assert read(rennes, manifest) == data
-    assert rennes.agent.transfers.writer.chunks_passed_through
+    _, rennes = cloud
+    assert rennes.images.download(image) == DATA
+    rennes.restart()  # Ends the write session and empties the caches.
+    flip_data(store.directory.packs, DATA, 4 * MB)
+    refuse = mock.Mock(side_effect=errors.StoreFull('disk full'))
+    monkeypatch.setattr(DamagedChunks, 'quarantine', refuse)
+    monkeypatch.setattr(ChunkStore, 'session', refuse)
+    assert rennes.images.download(image) == DATA
+    assert rennes.status().chunks_passed_through
 
 
-@pytest.mark.agent_settings(read_stall_timeout=0.0)
-def test_pass_through_fails_without_a_source(pair, monkeypatch):
-    paris, rennes, manifest, _ = pair
-    _disk_full(rennes, monkeypatch)
-    paris.serving.stop()
-    paris.serving = None
-    with pytest.raises(errors.ImageDataUnavailable, match='site paris'):
-        read(rennes, manifest)
+def test_pass_through_fails_without_a_source(cloud, image, store, monkeypatch):
+    paris, rennes = cloud
+    _disk_full(store, monkeypatch)
+    paris.kill()
+    with pytest.raises(RequestFailed, match='site paris'):
+        rennes.images.download(image)
 
 
 def test_p3_a_read_does_not_fail_for_chunks_that_it_needs_only_later(
-    pair, through, monkeypatch
+    cloud, image, store, monkeypatch
 ):
-    _, rennes, manifest, _ = pair
-    _read_only(rennes, monkeypatch)
-    names = [manifest, bytes(32)]  # No site has the second chunk.
+    _, rennes = cloud
+    _read_only(store, monkeypatch)
+    agent = local_client.LocalAgent(str(rennes.directory / 'agent.sock'))
+    data = data_of(rennes, image)
+    names = [data.manifest, bytes(32)]  # No site has the second chunk.
     reading = ReadPosition('reader', 0, 9, 1, False)
-    assert [*through.ensure(IMAGE, manifest, names, reading=reading)] == [
-        manifest
-    ]
+    assert [*agent.ensure(*data, names, reading=reading)] == [data.manifest]
     with pytest.raises(errors.ImageDataUnavailable):
-        through.ensure(IMAGE, manifest, names[::-1], reading=reading)
+        agent.ensure(*data, names[::-1], reading=reading)

@@ -3,21 +3,9 @@
 
 import pytest
 
-from glance_geo.store.download import ImageReader
-from tests.cloud.replicas import create_and_read, stored_chunks
-from tests.support import agents
-from tests.support.agents import wait
-from tests.support.small_stores import MB, SMALL, create, fetch
-
-authority = agents.authority  # fixtures
-sites = agents.sites
-
-
-def start_read(site, image, manifest):
-    wait(lambda: site.records.get('image', image))
-    return ImageReader(site.store, image, manifest, site.agent.storage).read()[
-        0
-    ]
+from glance_geo.store.download import ImageReader, NoSource
+from tests.cloud.replicas import MB, create_and_read, stored_chunks
+from tests.cloud.transfers import data_of
 
 
 @pytest.mark.parametrize(
@@ -48,18 +36,15 @@ def test_p5_a_nearly_full_store_downloads_an_image_once(
     assert paris.status().chunks_sent - sent_before <= 1.08 * chunks
 
 
-def test_a_replica_is_evicted_only_after_its_read(sites, rng):
-    paris, rennes, _ = sites
-    manifest = create(paris, SMALL, rng.randbytes(3 * MB))
-    fetch(rennes, SMALL, manifest)
-    read = start_read(rennes, SMALL, manifest)
-    next(read)
-    rennes.store.limit = MB
-    rennes.agent.chunks.collector.collect()
-    assert rennes.store.replicas() == {(SMALL, manifest)}
-    assert rennes.agent.chunks.evictor.retained == {
-        SMALL: 'the image is being read'
-    }
-    read.close()
-    rennes.agent.chunks.collector.collect()
-    assert not rennes.store.replicas()
+def test_a_replica_is_evicted_only_after_its_read(cloud, rng):
+    paris, rennes, _ = cloud
+    image = create_and_read(cloud, paris, rng.randbytes(3 * MB), rennes)
+    reader = ImageReader(rennes.store, *data_of(rennes, image), NoSource())
+    pieces, _ = reader.read()
+    next(pieces)
+    rennes.agent.transfers.writer.store.limit = MB
+    kept = rennes.attempt('store', 'gc').output['kept']
+    assert kept == {image: 'the image is being read'} and rennes.has(image)
+    pieces.close()
+    rennes.run('store', 'gc')
+    assert not rennes.has(image)

@@ -10,9 +10,8 @@ from glance_geo.core.records.families import PREFETCHES
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.operations import prefetch_status
 from glance_geo.rest import images as rest_images
-from tests.support import agents, status_sites
+from tests.support import status_sites
 
-authority = agents.authority  # a fixture
 site = status_sites.site  # a fixture
 
 

@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from glance_geo.core.images.image_info import read_image_info
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader, NoSource
 from glance_geo.store.upload import upload
@@ -46,3 +47,10 @@ def get(store, stored, start=0, length=None, source=None, image=IMAGE):
     reader = ImageReader(store, image, stored.manifest, source or NoSource())
     stream, size = reader.read(start, length)
     return b''.join(stream)
+
+
+def read_local(node, image):
+    """Return an image's data from a node's own chunk store only."""
+    (manifest,) = read_image_info(node.records.get('image', image)).manifests
+    pieces, _ = ImageReader(node.store, image, manifest, NoSource()).read()
+    return b''.join(pieces)

@@ -22,3 +22,8 @@ def poll(condition, seconds, pause):
         if value or now > deadline:
             return value
         time.sleep(max(pause, min(_PAUSE_FACTOR * (now - began), _MAX_PAUSE)))
+
+
+def wait(condition, seconds=60):
+    """Poll a cheap condition, and fail unless it becomes true in time."""
+    assert poll(condition, seconds, 0.01), 'not in time'

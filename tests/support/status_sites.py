@@ -9,27 +9,58 @@ import pytest
 from geolab import uploads
 
 from glance_geo.core.images.image_info import report_id
-from glance_geo.core.topology import node_name
+from glance_geo.core.roles import Role
+from glance_geo.core.topology import Address, node_name
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
+from glance_geo.replication.agent import Agent
 from glance_geo.replication.api.listeners import serve_page
-from tests.support import agents, servers
+from glance_geo.replication.pki import ca
+from glance_geo.replication.pki.record_keys import FileRecordKeys
+from glance_geo.replication.pki.tls import Credentials
+from glance_geo.replication.rpc.limits import MinimumRatePolicy
+from glance_geo.replication.rpc.transport import HTTPSTransport
+from glance_geo.replication.runtime.runtime import Runtime
+from glance_geo.replication.settings import AgentSettings
+from glance_geo.store.chunks.chunkstore import ChunkStore
+from tests.support import servers
 
 MANIFEST = b'm' * 32
 SIZE = 2 << 30
 _ZONES = ('alps', 'baltic', 'iberia', 'nordic', 'overseas', 'west')
 
 
-class WatchedSite(agents.Site):
+class WatchedSite:
     """Paris, with a real agent and page. The other sites do not run: tests
     write the records that they would send."""
 
-    def __init__(self, directory, authority, others=('nantes', 'rennes')):
-        super().__init__('paris', directory, authority)
+    def __init__(self, directory, others=('nantes', 'rennes')):
+        authority, keys = directory / 'ca', directory / 'keys'
+        ca.create_authority(authority)
+        ca.create_node(
+            authority, keys, 'paris', 'paris', ['127.0.0.1'], role=Role.CORE
+        )
+        files = [str(keys / f) for f in ('ca.crt', 'site.crt', 'site.key')]
+        runtime = Runtime.system()
+        credentials = Credentials(runtime.clock, 'paris', *files)
+        self.records = RecordStore(
+            MemoryBackend(), 'paris', keys=FileRecordKeys('paris', *files)
+        )
+        self._store = ChunkStore(directory / 'chunks')
+        self.agent = Agent(
+            runtime,
+            AgentSettings('paris', 'paris/paris'),
+            self.records,
+            self._store,
+            dict.fromkeys(others, Address('127.0.0.1', 1)),
+            lambda: HTTPSTransport(
+                credentials.client, 5.0, MinimumRatePolicy()
+            ),
+            keys=credentials,
+        )
         self.others = others
         self.port = servers.free_port()
         self.url = f'http://127.0.0.1:{self.port}/'
-        self.connect([_Peer(name) for name in others])
         for sync in self.agent.syncs.values():
             sync.peer.reachable = True
         self._page = self.agent.monitor.page('127.0.0.1')
@@ -42,7 +73,9 @@ class WatchedSite(agents.Site):
 
     def stop(self):
         self.agent.monitor.stop()
-        super().stop()
+        self.agent.stop()
+        self.serving.stop()
+        self._store.close()
 
     def follow(self):
         self.agent.storage.watcher.run_once()
@@ -52,17 +85,15 @@ class WatchedSite(agents.Site):
             self.url + path, headers=headers, timeout=60, trust_env=False
         )
 
-    def event(self, kind, query='', such=bool):
-        """Return the first event of a kind for which ``such`` returns true."""
+    def event(self, kind):
+        """Return the first event of a kind."""
         with httpx.stream(
-            'GET', f'{self.url}events?{query}', timeout=60, trust_env=False
+            'GET', f'{self.url}events', timeout=60, trust_env=False
         ) as answer:
             lines = answer.raise_for_status().iter_lines()
             for _, line in zip(range(300), lines, strict=False):
                 if line == f'event: {kind}':
-                    payload = json.loads(next(lines).removeprefix('data: '))
-                    if such(payload):
-                        return payload
+                    return json.loads(next(lines).removeprefix('data: '))
         raise AssertionError(f'no such {kind}')
 
     def image(self, name, **properties):
@@ -116,24 +147,17 @@ class WatchedSite(agents.Site):
         self.records.merge(other.get('image', image))
 
 
-class _Peer:
-    port = 1
-
-    def __init__(self, name):
-        self.name = name
-
-
 @pytest.fixture
-def site(tmp_path, authority):
-    watched_site = WatchedSite(tmp_path, authority)
+def site(tmp_path):
+    watched_site = WatchedSite(tmp_path)
     yield watched_site
     watched_site.stop()
 
 
-def among_500(directory, authority, rng):
+def among_500(directory, rng):
     """Return one of 500 sites in six zones; edge-007 is down."""
     site = WatchedSite(
-        directory, authority, [f'edge-{number:03}' for number in range(499)]
+        directory, [f'edge-{number:03}' for number in range(499)]
     )
     for number, name in enumerate(site.others):
         zone = number % len(_ZONES)

@@ -52,13 +52,13 @@ from tests.golden import (
 from tests.golden.samples import IMAGE, KEYS, NOW_US, UPDATED, load
 from tests.golden.site import ADMIN, NAMESPACE, PAGE, Site
 from tests.support import (
-    agents,
     backups,
     chunks,
     conflicts,
     locations,
     metadata_backends,
 )
+from tests.support.chunks import read_local
 
 RELEASES = sorted(
     (path for path in samples.ROOT.iterdir() if path.is_dir()),
@@ -132,8 +132,8 @@ def assert_catalogue(site):
 
 
 def assert_image_data(site):
-    assert agents.read_local(site, IMAGE) == samples.CONTENT
-    assert agents.read_local(site, UPDATED) == samples.UPDATED_CONTENT
+    assert read_local(site, IMAGE) == samples.CONTENT
+    assert read_local(site, UPDATED) == samples.UPDATED_CONTENT
 
 
 @pytest.mark.parametrize('backend', ['sqlite', *backends.LOAD])

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from glance_geo.replication.runtime.backoff import Backoff
 from glance_geo.replication.runtime.pool import ThreadPool
 from glance_geo.replication.runtime.workqueue import WorkQueue
-from tests.support.agents import wait
+from tests.support.polling import wait
 
 
 def recording_task(simulation, runtime, interval, duration=0.0, **options):
