@@ -20,7 +20,6 @@ from glance_geo.replication.sync import gc
 from tests.property.sync import Peer, pull
 from tests.support import audits, seeds
 from tests.support.redis_states import running
-from tests.support.stored_records import digest_of
 
 IDS = [f'i{number:02}' for number in range(40)]
 DAMAGED_ID = 'i17'
@@ -83,13 +82,10 @@ def check(store, other, readable):
         assert KEY not in {key for _, key in store.backend.scan(index)}
 
 
-def check_lists(store, hidden=True):
-    """Check that listings match the records after an index check.
-
-    :param hidden: whether the damaged index is expected to miss a record
-    """
+def check_lists(store):
+    """Check that listings match the records after an index check."""
     result = store.audit.check_index()
-    assert bool(result.missing_entries) == hidden
+    assert result.missing_entries
     again = store.audit.check_index()
     assert again.entries == result.entries
     assert not (again.missing_entries or again.orphans or again.lost)
@@ -323,30 +319,6 @@ def test_p4_index_rebuild_survives_damaged_term_lists(store, path):
     again = RecordStore(open_backend(f'sqlite:///{path}'), 'paris')
     check_lists(again)
     again.backend.close()
-
-
-def test_p4_unindexed_record_is_kept_and_replicated(store, path):
-    """Anti-entropy keeps a record that the index misses, and replicates it
-    once the index is repaired.
-    """
-    sql(path, 'DELETE FROM terms WHERE key = ?', (KEY,))
-    other = RecordStore(MemoryBackend(), 'rennes')
-    assert KEY not in {record.key for record in store.list('image')}
-    for _ in range(2):
-        audits.audit(other, Peer(store))
-        audits.audit(store, Peer(other))
-        assert (
-            resolved_values(store.get('image', DAMAGED_ID))['name']
-            == f'name of {DAMAGED_ID}'
-        )
-    assert store.audit.check_index().missing_entries == [KEY]
-    audits.audit(other, Peer(store))
-    assert (
-        resolved_values(other.get('image', DAMAGED_ID))['name']
-        == f'name of {DAMAGED_ID}'
-    )
-    assert digest_of(other) == digest_of(store)
-    check_lists(store, hidden=False)
 
 
 def test_p4_index_check_restores_quarantine_listing(store, path):

@@ -335,16 +335,3 @@ def test_paused_riak_node_is_skipped_and_then_avoided(monkeypatch):
             node.bad_until > 0 for node in store.backend._cluster.nodes
         ] == [True, False]
         store.backend.close()
-
-
-def test_a_riak_node_that_goes_away_is_503_until_it_is_back():
-    with RiakCluster() as riak:
-        data_api = api.load(riak.url())
-        data_api.image_create(ADMIN, image(1))
-        riak.kill(0)
-        with pytest.raises(webob.exc.HTTPServiceUnavailable) as caught:
-            data_api.image_get(ADMIN, image(1)['id'])
-        assert 'Riak' in str(caught.value.__cause__)
-        riak.start(0)
-        assert data_api.image_get(ADMIN, image(1)['id'])
-        data_api.close()

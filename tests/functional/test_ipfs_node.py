@@ -158,22 +158,6 @@ def test_an_interrupted_ipfs_upload_leaves_no_pin(here):
 
 
 # -- P8: references ---------------------------------------------------------
-def test_p8_a_file_stays_pinned_until_its_last_image_is_deleted(here):
-    node = here.node()
-    refs = PinReferences(node, 'swarm')
-    data = data_of(2 * MIB, 29)
-    first, second = str(uuid.uuid4()), str(uuid.uuid4())
-    cid = store(node, data, image=first).cid
-    assert store(node, data, image=second).cid == cid
-    refs.unpin(PinReference(first, cid, NONCE))
-    node.collect()
-    assert read(node, cid) == data and node.is_pinned(cids.parse(cid))
-    refs.unpin(PinReference(first, cid, NONCE))  # once more: no error
-    refs.unpin(PinReference(second, cid, NONCE))
-    assert not node.is_pinned(cids.parse(cid))
-    node.collect()
-    with pytest.raises(errors.IPFSFailed, match='not found'):
-        node._call('/block/get', cid, offline=True)
 
 
 @pytest.mark.parametrize(

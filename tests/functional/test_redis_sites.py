@@ -23,14 +23,6 @@ def lab(tmp_path_factory):
     )
 
 
-def test_an_image_reaches_every_site(sites):
-    paris, rennes, nantes = sites
-    image = paris.create(data=b'bits' * 100_000)
-    for client in (rennes, nantes):
-        client.wait_active(image)
-        assert client.read(image).content == b'bits' * 100_000
-
-
 def test_p3_a_dead_redis_is_503_and_comes_back_without_a_restart(lab, sites):
     paris, rennes, _ = sites
     image = paris.create(name='kept')

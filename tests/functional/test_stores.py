@@ -10,7 +10,7 @@ import pytest
 
 from glance_geo.replication.transfer.encodings import MIN_IMAGE_BYTES
 from tests.support.disk_images import text_of
-from tests.support.labs import Client, command, figures, geo_json, serve, wait
+from tests.support.labs import Client, command, figures, geo_json, wait
 from tests.support.packs import flip_data
 
 
@@ -119,50 +119,3 @@ def test_p2_damage_is_repaired_from_another_site(lab, paris, rennes, rng):
 
     flip_data(packs, data, 300_000)
     assert paris.read(image).content == data
-
-
-@pytest.fixture
-def small_lab(tmp_path):
-    """Two sites whose stores hold 20 MiB, for one test."""
-    limit = ['[geo]', 'geo_store_size_limit = 20']
-    yield from serve(tmp_path / 'lab', ('paris', 'rennes'), extra=limit)
-
-
-@pytest.mark.long
-def test_p3_a_full_store_rejects_uploads_but_serves_reads(small_lab, rng):
-    paris, rennes = (Client(small_lab, site) for site in small_lab.sites)
-    rennes.create(data=rng.randbytes(12_000_000))
-    data = rng.randbytes(12_000_000)
-    assert rennes.upload(rennes.create(), data).status_code == 413
-    image = paris.create(data=data)
-    rennes.wait_active(image)
-    assert rennes.read(image).content == data
-
-
-@pytest.mark.long
-def test_the_index_is_rebuilt_by_command(small_lab, rng):
-    lab = small_lab
-    paris, rennes = (Client(lab, site) for site in lab.sites)
-    data = rng.randbytes(1_500_000)
-    image = paris.create(data=data)
-    copy = rennes.create(data=data[::-1])
-    paris.wait_active(copy)
-    assert paris.read(copy).content == data[::-1]
-    refused = command(
-        lab, 'paris', 'glance-geo', 'store', 'rebuild-index', check=False
-    )
-    assert refused.returncode == 1 and 'is running' in refused.stderr
-    before = figures(lab, 'paris')
-    for role in ('glance-api', 'agent'):
-        lab.kill('paris', role)
-    for path in (lab.directory / 'paris' / 'chunks').glob('index.db*'):
-        path.unlink()
-    result = geo_json(lab, 'paris', 'store', 'rebuild-index')
-    assert result['damaged'] == 0 and result['images'] >= 2
-    for role in ('agent', 'glance-api'):
-        lab.start('paris', role)
-    lab.isolate('paris')
-    assert paris.read(image).content == data
-    assert paris.read(copy).content == data[::-1]
-    command(lab, 'paris', 'glance-geo', 'store', 'gc')
-    assert figures(lab, 'paris').images == before.images

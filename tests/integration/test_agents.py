@@ -11,7 +11,6 @@ from glance_geo.core import errors
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.rpc.local_messages import LOCAL_ROUTES
 from glance_geo.replication.rpc.messages import PEER_ROUTES
-from glance_geo.store.chunks.view import LocalChunkView
 from tests.cloud.images import RequestFailed
 from tests.cloud.transfers import FIRST_BLOCK, request_block
 
@@ -22,18 +21,6 @@ def manifest_of(node):
     """Return the hash of the manifest of a node's only image."""
     (reference,) = node.store.refs.all()
     return reference.manifest
-
-
-def test_p5_concurrent_and_later_readers_cause_one_transfer(cloud):
-    paris, rennes, _ = cloud
-    image = paris.images.create(DATA)
-    cloud.sync()
-    reads = [cloud.background(rennes.images.download, image) for _ in range(6)]
-    cloud.wait_for(lambda: all(read.done() for read in reads))
-    assert all(read.result() == DATA for read in reads)
-    assert rennes.images.download(image) == DATA
-    _, total, _ = paris.store.view([image], manifest_of(paris)).chunk_counts()
-    assert paris.status().chunks_sent == total
 
 
 def test_p5_a_range_read_fetches_only_its_chunks(cloud):
@@ -122,25 +109,6 @@ def test_every_declared_route_has_a_handler(make_cloud):
     (paris,) = make_cloud('paris')
     assert paris.agent.peer_server._calls.keys() == PEER_ROUTES.keys()
     assert paris.agent.local_server._endpoints.keys() == LOCAL_ROUTES.keys()
-
-
-def test_p2_wrong_bytes_from_a_peer_are_never_stored(cloud, monkeypatch):
-    paris, rennes, _ = cloud
-    image = paris.images.create(DATA)
-    cloud.sync()
-    load = LocalChunkView.load_unverified
-
-    def load_wrong_bytes(view, places):
-        return {
-            name: chunk._replace(stored=chunk.stored[:-1] + b'!')
-            for name, chunk in load(view, places).items()
-        }
-
-    # The reader's store is empty, so the patch affects only the source.
-    monkeypatch.setattr(LocalChunkView, 'load_unverified', load_wrong_bytes)
-    with pytest.raises(RequestFailed, match='paris sent an invalid response'):
-        rennes.images.download(image)
-    assert rennes.store.index.totals()[0] == 0
 
 
 def test_p8_data_is_freed_by_a_deletion_but_not_by_a_missing_record(

@@ -64,6 +64,7 @@ def test_a_trimmed_image_is_healthy_after_a_rebuild(
         paris.lose_disk()
         paris.run('backup', 'restore', tmp_path / 'backup')
     else:
+        assert 'is running' in paris.attempt('store', 'rebuild-index').messages
         paris.stop()
         paris.run('store', 'rebuild-index')
     assert stored_fraction(paris, image) < 0.8

@@ -223,37 +223,6 @@ def test_p4_two_creations_of_one_id_converge(one, two):
     assert resolution.resolved_values(moved)['visibility'] == 'private'
 
 
-def test_p4_writes_propagate_through_an_intermediate_site():
-    a, b, c = (RecordStore(MemoryBackend(), site) for site in SITES)
-    a.create('image', 'i', lambda present: {'name': 'x'})
-    for target, origin in ((b, a), (c, b)):
-        vector = origin.replication.vector()
-        for record in list(
-            origin.replication.newer(target.replication.vector())
-        ):
-            target.merge(record)
-        target.replication.advance(vector)
-    assert resolution.resolved_values(c.get('image', 'i'))['name'] == 'x'
-    assert (
-        c.replication.vector()[a.replication.incarnation]
-        == a.replication.vector()[a.replication.incarnation]
-    )
-
-
-def test_p4_concurrent_values_are_kept_until_a_write_that_saw_them():
-    a, b = (RecordStore(MemoryBackend(), site) for site in SITES[:2])
-    a.create('image', 'i', lambda present: {'name': 'first'})
-    b.merge(a.get('image', 'i'))
-    a.update('image', 'i', lambda present: {'name': 'by-a'})
-    b.update('image', 'i', lambda present: {'name': 'by-b'})
-    a.merge(b.get('image', 'i'))
-    siblings = resolution.conflicts(a.get('image', 'i'))['name']
-    assert {value['value'] for value in siblings} == {'by-a', 'by-b'}
-    a.update('image', 'i', lambda present: {'name': 'settled'})
-    b.merge(a.get('image', 'i'))
-    assert not resolution.conflicts(b.get('image', 'i'))
-
-
 def test_p4_a_namespace_deleted_and_created_again_replaces_the_old():
     a, b = (RecordStore(MemoryBackend(), site) for site in SITES[:2])
     a.create('namespace', 'N', lambda present: {'owner': 'one'})

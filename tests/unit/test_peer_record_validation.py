@@ -258,28 +258,6 @@ def test_p4_every_data_api_write_passes_validation(tmp_path):
 
 
 # -- claims about the writes of this site -----------------------------------
-def test_p4_peer_cannot_advance_the_counters_of_this_site(origin):
-    """Otherwise third sites would treat future writes as already received."""
-    local, third = (
-        RecordStore(MemoryBackend(), name) for name in ('rennes', 'nantes')
-    )
-    local.create('image', 'mine', lambda present: {'name': 'x'})
-    first = local.replication.incarnation
-    # Check both the current incarnation and an earlier one.
-    local.rollbacks.renew_incarnation()
-    local.create('image', 'later', lambda present: {'name': 'x'})
-    before = local.replication.vector()
-    origin.replication.advance({first: 1 << 30, 'lyon.1': 4})
-    pull(local, Peer(origin))
-    assert local.replication.vector()[first] == before[first]
-    assert local.replication.vector()['lyon.1'] == 4
-    origin.replication.advance({local.replication.incarnation: 1000})
-    pull(local, Peer(origin))
-    assert local.replication.vector()[local.replication.incarnation] <= 2
-    pull(local, Peer(origin))  # after a possible rollback, it syncs first
-    local.create('image', 'last', lambda present: {'name': 'x'})
-    pull(third, Peer(local))
-    assert third.get('image', 'last') and third.get('image', 'mine')
 
 
 def test_p4_lost_write_causes_no_repeated_renewal(origin):

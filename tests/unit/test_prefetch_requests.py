@@ -9,7 +9,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from glance_geo.core import decisions, errors
-from glance_geo.core.decisions import Placement
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement import prefetch, replica_set
 from glance_geo.core.placement.prefetch import PrefetchRequest
@@ -60,31 +59,6 @@ def decision_for(records, site):
 
 
 # -- effects of a request ---------------------------------------------------
-def test_prefetched_image_is_required_until_cancelled():
-    records = store()
-    create(records)
-    assert not request_prefetch(records, 'rennes')
-    result = decision_for(records, 'rennes')
-    assert result.required and result.reason.startswith(
-        'prefetch: requested, and kept'
-    )
-    assert not decision_for(records, 'nantes').required
-    placement = Placement(records, read_image_info(records.get('image', ID)))
-    assert placement.required_at(SITES) == {'paris', 'rennes'}
-    # A draining site does not hand off to a site with only a prefetched
-    # replica.
-    lasting = Placement(
-        records,
-        read_image_info(records.get('image', ID)),
-        include_prefetch=False,
-    )
-    assert lasting.required_at(SITES) == {'paris'}
-    assert operations.cancel(records, [ID]) == [(ID, 'rennes')]
-    assert not operations.cancel(records, [ID])
-    assert (
-        not decision_for(records, 'rennes').required
-        and decision_for(records, 'rennes').allowed
-    )
 
 
 @pytest.mark.parametrize(

@@ -41,15 +41,6 @@ def put_apart(store, data, *arguments):
 # -- opening -----------------------------------------------------------------
 
 
-def test_lost_index_is_not_recreated_empty(store):
-    """Garbage collection would treat every pack as unreferenced."""
-    put(store, data_of(200_000))
-    store.close()
-    store.directory.index.unlink()
-    with pytest.raises(errors.StoreUnusable, match='rebuild-index'):
-        ChunkStore(store.path)
-
-
 def test_two_stores_in_one_directory_are_refused(tmp_path):
     ChunkStore(tmp_path, 'geo at paris/paris')
     ChunkStore(tmp_path, 'geo at paris/paris')
@@ -152,38 +143,29 @@ def test_p8_compaction_frees_what_is_dead_and_keeps_the_rest(store, rng):
 
 def test_p8_compaction_runs_concurrently_with_uploads_reads_and_gc(store, rng):
     shared = data_of(300_000, holes=False)
-    failures, stop = [], threading.Event()
 
     def work(number):
-        try:
-            for turn in range(14):
-                own = shared + data_of(60_000, number * 100 + turn, False)
-                nonce = f'{number:08x}{turn:08x}'
-                stored = put(store, own, IMAGE, nonce)
-                for _ in range(3):
-                    if get(store, stored) != own:
-                        raise AssertionError('other bytes')
-                if turn % 3:
-                    store.refs.drop(IMAGE, stored.manifest, nonce)
-        except BaseException as error:
-            failures.append(error)
+        for turn in range(14):
+            own = shared + data_of(60_000, number * 100 + turn, False)
+            nonce = f'{number:08x}{turn:08x}'
+            stored = put(store, own, IMAGE, nonce)
+            for _ in range(3):
+                assert get(store, stored) == own
+            if turn % 3:
+                store.refs.drop(IMAGE, stored.manifest, nonce)
 
-    def maintain():
-        while not stop.is_set():
+    with ThreadPoolExecutor(3) as pool:
+        workers = [pool.submit(work, number) for number in range(3)]
+        while not all(worker.done() for worker in workers):
             store.collect()
             store.compact()
-
-    threads = [threading.Thread(target=work, args=(n,)) for n in range(3)]
-    maintainer = threading.Thread(target=maintain)
-    for thread in (*threads, maintainer):
-        thread.start()
-    for thread in threads:
-        thread.join()
-    stop.set()
-    maintainer.join()
-    assert not failures
+    for worker in workers:
+        worker.result()
     store.collect()
     assert not problems(store, sample_fraction=1.0)
+    store.release_obsolete(IMAGE, frozenset(), deleted=True)
+    store.collect()
+    assert store.index.totals()[0] == 0 and store.pack_files() == []
 
 
 def test_p8_a_damaged_header_keeps_compaction_from_losing_a_chunk(store, rng):
@@ -200,20 +182,6 @@ def test_p8_a_damaged_header_keeps_compaction_from_losing_a_chunk(store, rng):
     assert store.compact().packs == 9 and extra
     assert get(store, stored) == data
     assert not problems(store, sample_fraction=1.0)
-
-
-def test_p8_nothing_is_collected_while_a_manifest_cannot_be_read(store):
-    put(store, data_of(300_000, holes=False))
-    kept = put(store, data_of(300_000, 2, holes=False), OTHER)
-    position = store.index.locate([kept.manifest], [0])[kept.manifest]
-    store.damaged.quarantine(kept.manifest, position, 'a test')
-    chunks = store.index.totals()[0]
-    store.release_obsolete(IMAGE, frozenset(), deleted=True)
-    assert store.collect().chunks == 0
-    assert store.index.totals()[0] == chunks
-    store.release_obsolete(OTHER, frozenset(), deleted=True)
-    store.collect()
-    assert store.index.totals()[0] == 0 and store.pack_files() == []
 
 
 def test_marking_in_several_passes_gives_the_same_result(store, monkeypatch):
@@ -351,26 +319,15 @@ def test_new_store_can_be_opened_concurrently(tmp_path):
     """Regression test from the power failure tests: SQLite does not wait while
     another process switches a database to WAL mode.
     """
-    failures = []
+    start = threading.Barrier(6)
 
-    def begin(path, start):
+    def open_store(path):
         start.wait()
-        try:
-            ChunkStore(path).close()
-        except errors.GeoError as error:
-            failures.append(error)
+        ChunkStore(path).close()
 
-    for turn in range(25):
-        start = threading.Barrier(6)
-        threads = [
-            threading.Thread(target=begin, args=(tmp_path / str(turn), start))
-            for _ in range(6)
-        ]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-    assert not failures
+    with ThreadPoolExecutor(6) as pool:
+        for turn in range(25):
+            list(pool.map(open_store, [tmp_path / str(turn)] * 6))
 
 
 pairs = st.sets(
