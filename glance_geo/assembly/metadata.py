@@ -60,10 +60,8 @@ def metadata_target(conf: cfg.ConfigOpts, url: str) -> Iterator[RecordStore]:
     :raises ConfigurationInvalid: the URL is not a usable metadata backend
     """
     records = _records(conf, url)
-    try:
+    with contextlib.closing(records.backend):
         yield records
-    finally:
-        records.backend.close()
 
 
 @contextlib.contextmanager
@@ -80,10 +78,8 @@ def metadata_source(
     registration.register(conf)
     options.check_site(conf)
     source = sources.open_source(url, conf[options.GROUP].site_name, target)
-    try:
+    with contextlib.closing(source):
         yield source
-    finally:
-        source.close()
 
 
 @contextlib.contextmanager
@@ -101,10 +97,8 @@ def metadata_reader(conf: cfg.ConfigOpts, url: str) -> Iterator[BackendReader]:
     options.check_site(conf)
     refuse_sql(url)
     reader = read_only.open_reader(url, conf[options.GROUP].site_name)
-    try:
+    with contextlib.closing(reader.backend):
         yield reader
-    finally:
-        reader.backend.close()
 
 
 @contextlib.contextmanager
@@ -126,10 +120,8 @@ def present_records(conf: cfg.ConfigOpts) -> Iterator[BackendReader | None]:
             raise
         yield None
         return
-    try:
+    with contextlib.closing(backend):
         yield BackendReader(backend, group.site_name)
-    finally:
-        backend.close()
 
 
 def installed_data_api(conf: cfg.ConfigOpts) -> DataAPI:

@@ -5,6 +5,7 @@ A core site issues the token, and keeps the new site's keys in encrypted
 form. The new site presents the token to download them.
 """
 
+import contextlib
 import dataclasses
 import tempfile
 import time
@@ -190,8 +191,6 @@ def _fetch(token: Token, site: str) -> NodeKeys:
             Credentials(SystemClock(), site, *paths[:3]).client,
             _TIMEOUT,
         )
-        try:
+        with contextlib.closing(peer):
             sealed = peer.call(messages.JOIN, Empty()).sealed
-        finally:
-            peer.close()
     return tokens.unseal(token.keys, sealed)

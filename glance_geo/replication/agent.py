@@ -171,7 +171,7 @@ class Agent:
             'maintenance', self._run_maintenance, intervals.tombstones
         )
         self._pauses_task = runtime.task(
-            'pauses', self.transfers.traffic.reload_pauses
+            'pauses', self.transfers.traffic.pauses.reload
         )
         writes: dict[str, Callable[[], None]] = {CHUNK_STORE: store.probe}
         # In a shared backend, the node's heartbeats are the test writes.
@@ -405,7 +405,7 @@ class Agent:
             errors.BackendUnavailable, errors.StoreUnusable
         ):
             self.sync_service.leader_tasks.announce()
-        self.transfers.traffic.reload_pauses()
+        self.transfers.traffic.pauses.reload()
         self.storage.drain.start()
 
     def start_tasks(self) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images import compression
-from glance_geo.core.images.manifest import SegmentRef, name_of
+from glance_geo.core.images.manifest import name_of
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.null_store import NullChunkStore
 
@@ -32,11 +32,7 @@ def test_absent_chunks_are_reported_missing(store):
     assert view.load([NAME]) == ({}, [NAME])
     assert view.chunk_counts() == store.count([IMAGE], NAME) == (0, 0, 0)
     assert not view.verify() and not view.coverage().present
-    for read in (
-        lambda: view.read(NAME),
-        view.manifest,
-        lambda: view.segment(SegmentRef(10, 10, NAME)),
-    ):
+    for read in (lambda: view.read(NAME), view.manifest):
         with pytest.raises(errors.ChunkMissing):
             read()
 

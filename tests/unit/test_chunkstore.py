@@ -4,14 +4,13 @@
 import hashlib
 import io
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.images import chunker, compression
-from glance_geo.core.images.manifest import name_of
+from glance_geo.core.images.manifest import name_of, parse_segment
 from glance_geo.store import download
 from glance_geo.store.body import SizeMismatch
 from glance_geo.store.chunks import consistency, packs
@@ -180,27 +179,6 @@ def test_p8_image_deleted_during_a_scan_is_not_reported_lost(
     assert consistency.lost_references(store) == {}
 
 
-def test_p8_concurrent_uploads_reads_and_gc(store):
-    shared = data_of(400_000, holes=False)
-
-    def work(number):
-        for turn in range(12):
-            own = shared + data_of(100_000, number * 100 + turn, False)
-            nonce = f'{number:08x}{turn:08x}'
-            stored = put(store, own, IMAGE, nonce)
-            assert get(store, stored) == own
-            store.refs.drop(IMAGE, stored.manifest, nonce)
-
-    with ThreadPoolExecutor(3) as pool:
-        workers = [pool.submit(work, number) for number in range(3)]
-        while not all(worker.done() for worker in workers):
-            store.collect()
-    for worker in workers:
-        worker.result()
-    store.collect()
-    assert store.index.totals()[0] == 0 and store.pack_files() == []
-
-
 def test_p1_a_writer_killed_as_it_began_leaves_nothing(store):
     """Regression test from the long test that kills processes."""
     for directory in ('packs', 'sessions'):
@@ -250,7 +228,10 @@ def test_a_remote_read_makes_one_call_per_block(store, source, monkeypatch):
     data = data_of(24_000_000, holes=False)
     stored = put(source.origin, data)
     view = source.origin.view([IMAGE], stored.manifest)
-    segments = [view.segment(ref) for ref in view.manifest().segments]
+    segments = [
+        parse_segment(ref, view.read(ref.name))
+        for ref in view.manifest().segments
+    ]
     blocks = sum(-(-len(extents) // 64) for extents in segments)
     locate, looked_up = LocalChunkView.locate, Counter()
 

@@ -296,7 +296,7 @@ def test_local_state_is_read(paris):
     registry.join(None)
     assert registry.list_nodes()['paris/other'].address.host == 'paris.example'
     traffic = paris.agent.transfers.traffic
-    traffic.reload_pauses()
+    traffic.pauses.reload()
     with pytest.raises(errors.TransferPaused):
         traffic.outgoing.pauses.check('nantes', IMAGE)
 

@@ -23,13 +23,7 @@ from collections.abc import (
 from typing import Any, Protocol
 
 from glance_geo.core.images.compression import StoredChunk
-from glance_geo.core.images.manifest import (
-    ChunkFilter,
-    Coverage,
-    Extent,
-    Manifest,
-    SegmentRef,
-)
+from glance_geo.core.images.manifest import ChunkFilter, Coverage, Manifest
 from glance_geo.core.placement.capacity import Capacity
 
 
@@ -135,15 +129,6 @@ class ChunkView(Protocol):
 
         :raises ChunkMissing: the root is not stored locally
         :raises ManifestInvalid: the root is malformed or inconsistent
-        """
-
-    def segment(self, ref: SegmentRef) -> list[Extent]:
-        """Read one section (segment) of the image's manifest.
-
-        :param ref: the manifest's reference to the segment
-        :returns: the chunks and runs of zeros that the segment lists
-        :raises ChunkMissing: the segment is not stored locally
-        :raises ManifestInvalid: the segment is malformed or inconsistent
         """
 
     def chunk_counts(

@@ -8,6 +8,7 @@ records are merged or skipped.
 
 from __future__ import annotations
 
+import itertools
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Protocol
@@ -263,11 +264,6 @@ def _normalized(kind: str, value: Any) -> Any:
 
 
 def _batches(items: Iterable, size: int) -> Iterator[list]:
-    batch: list = []
-    for item in items:
-        batch.append(item)
-        if len(batch) == size:
-            yield batch
-            batch = []
-    if batch:
+    remaining = iter(items)
+    while batch := list(itertools.islice(remaining, size)):
         yield batch

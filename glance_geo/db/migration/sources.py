@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Detects the type of a migration's source database and opens it."""
 
+import contextlib
 import sqlite3
 
 from glance_geo.core import errors
@@ -67,8 +68,7 @@ def _is_glance_database(path: str, prefer_glance: bool) -> bool:
         contains both without ``prefer_glance``
     """
     try:
-        connection = sqlite.read_only(path)
-        try:
+        with contextlib.closing(sqlite.read_only(path)) as connection:
             tables = {
                 name
                 for (name,) in connection.execute(
@@ -79,8 +79,6 @@ def _is_glance_database(path: str, prefer_glance: bool) -> bool:
                 _GEO_TABLES <= tables,
                 _GLANCE_TABLES <= tables,
             )
-        finally:
-            connection.close()
     except (sqlite3.Error, OSError) as error:
         raise errors.ConfigurationInvalid(
             f'{path}: {getattr(error, "strerror", None) or error}'

@@ -12,6 +12,7 @@ A site that has started a new incarnation therefore also asks a peer for the
 record.
 """
 
+import contextlib
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, cast
 
@@ -329,10 +330,8 @@ class DuplicateSiteDetector:
         ``_nodes_at``.
         """
         peer = self._connect(self._site, address, name)
-        try:
+        with contextlib.closing(peer):
             return self._nodes_at(peer)
-        finally:
-            peer.close()
 
     def _nodes_at(self, peer: PeerClient) -> membership.Nodes | None:
         """Return this site's nodes according to another agent.

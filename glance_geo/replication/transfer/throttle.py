@@ -494,12 +494,6 @@ class Traffic:
         """Abort the downloads that are waiting for bandwidth, at shutdown."""
         self.incoming.stop()
 
-    def reload_pauses(self) -> None:
-        """Reload the paused transfers, which another node of the site may have
-        changed.
-        """
-        self.pauses.reload()
-
     # -- handlers for operator commands -----------------------------------
     def pause(self, request: PauseRequest) -> TransfersStatus:
         """Pause the transfers of an image or peer site on all local nodes.

@@ -18,9 +18,7 @@ from glance_geo.core.images.compression import StoredChunk
 from glance_geo.core.images.manifest import (
     ChunkFilter,
     Coverage,
-    Extent,
     Manifest,
-    SegmentRef,
     all_chunks,
 )
 from glance_geo.core.interfaces.chunks import ChunkView, StoredReplica
@@ -61,12 +59,6 @@ class _NullView:
     def manifest(self) -> Manifest:
         raise errors.ChunkMissing(
             'the manifest is not stored on this node, which has no geo store'
-        )
-
-    def segment(self, ref: SegmentRef) -> list[Extent]:
-        raise errors.ChunkMissing(
-            'the manifest segment is not stored on this node, which has no '
-            'geo store'
         )
 
     def chunk_counts(

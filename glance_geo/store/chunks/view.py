@@ -25,9 +25,7 @@ from glance_geo.core.images.compression import StoredChunk
 from glance_geo.core.images.manifest import (
     ChunkFilter,
     Coverage,
-    Extent,
     Manifest,
-    SegmentRef,
     all_chunks,
 )
 from glance_geo.store.chunks import readers
@@ -277,18 +275,6 @@ class LocalChunkView:
         :raises ManifestInvalid: the root is malformed
         """
         return manifest.parse_root(self.read(self._name))
-
-    def segment(self, ref: SegmentRef) -> list[Extent]:
-        """Return the chunks and runs of zeros in one byte range of the image.
-
-        A manifest is split into segments, which are separately stored blocks
-        that each describe one byte range.
-
-        :param ref: identifies the segment to read
-        :raises ChunkMissing: the segment is not stored locally
-        :raises ManifestInvalid: the segment is malformed
-        """
-        return manifest.parse_segment(ref, self.read(ref.name))
 
     def walk(
         self, chunk_filter: ChunkFilter = all_chunks

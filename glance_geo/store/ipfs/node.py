@@ -11,7 +11,7 @@ import functools
 import math
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from typing import Any
 
 from glance_geo.core import errors
@@ -284,11 +284,8 @@ class IPFSNode(NodeRPC):
 
     def unpin(self, cid: CID) -> None:
         """Remove the pin of a CID; does nothing if it is not pinned."""
-        try:
+        with _ignoring('not pinned'):
             self._call('/pin/rm', str(cid))
-        except errors.IPFSFailed as error:
-            if 'not pinned' not in str(error):
-                raise
 
     def pins(self) -> dict[str, str]:
         """Return CID -> pin name for all recursive pins of the IPFS node."""
@@ -301,25 +298,19 @@ class IPFSNode(NodeRPC):
 
     def is_pinned(self, cid: CID) -> bool:
         """Return True if the IPFS node has a recursive pin for the CID."""
-        try:
+        with _ignoring('not pinned'):
             self._call('/pin/ls', str(cid), type='recursive')
-        except errors.IPFSFailed as error:
-            if 'not pinned' in str(error):
-                return False
-            raise
-        return True
+            return True
+        return False
 
     # -- mutable file system (MFS) ----------------------------------------
     def entries(self, directory: str) -> list[str]:
         """List a directory of the node's mutable file system (MFS); empty if
         it is missing.
         """
-        try:
+        responses = []
+        with _ignoring('does not exist'):
             responses = self._call('/files/ls', directory, U=True)
-        except errors.IPFSFailed as error:
-            if 'does not exist' in str(error):
-                return []
-            raise
         return [
             entry['Name']
             for response in responses
@@ -332,11 +323,8 @@ class IPFSNode(NodeRPC):
         The link protects the content from garbage collection. An existing path
         is left unchanged.
         """
-        try:
+        with _ignoring('already has entry'):
             self._call('/files/cp', f'/ipfs/{cid}', path, parents=True)
-        except errors.IPFSFailed as error:
-            if 'already has entry' not in str(error):
-                raise
 
     def make_directory(self, path: str) -> None:
         """Create a directory and its parents in the node's mutable file system
@@ -348,11 +336,21 @@ class IPFSNode(NodeRPC):
         """Remove a path from the node's mutable file system (MFS), if it
         exists.
         """
-        try:
+        with _ignoring('does not exist'):
             self._call('/files/rm', path, recursive=True)
-        except errors.IPFSFailed as error:
-            if 'does not exist' not in str(error):
-                raise
+
+
+@contextmanager
+def _ignoring(text: str) -> Iterator[None]:
+    """Suppress an error of the node whose message contains ``text``.
+
+    Kubo's API has no error codes for these cases.
+    """
+    try:
+        yield
+    except errors.IPFSFailed as error:
+        if text not in str(error):
+            raise
 
 
 def _attempt_timeouts(limit: float) -> Iterator[float]:

@@ -58,14 +58,9 @@ class PinReferences:
         self._node = node
         self._orphans: dict[str, float] = {}
         self._gc_due = 0.0
-        self._pin = f'{PIN} {store}'
+        self.pin_name = f'{PIN} {store}'
         self._references_dir = f'/{PIN}/{store}/kept'
         self._requests_dir = f'/{PIN}/{store}/asked'
-
-    @property
-    def pin_name(self) -> str:
-        """The name of the IPFS pins that this store creates."""
-        return self._pin
 
     def all(self) -> list[PinReference]:
         """List which IPFS files are pinned for which images of this store."""
@@ -147,11 +142,11 @@ class PinReferences:
         cid = cids.parse(ref.cid)
         if not self._node.is_pinned(cid):
             self._node.reconnect()
-            self._node.pin(cid, self._pin, stopped, on_progress)
+            self._node.pin(cid, self.pin_name, stopped, on_progress)
         self._node.link(cid, f'{self._references_dir}/{self._name(ref)}')
         if not self._node.is_pinned(cid):
             # Another process released the same file concurrently.
-            self._node.pin(cid, self._pin)
+            self._node.pin(cid, self.pin_name)
 
     def request_unpin(self, ref: PinReference) -> None:
         """Request that an IPFS file is no longer kept for an image.
@@ -191,7 +186,7 @@ class PinReferences:
         self._node.unpin(cids.parse(cid))
         if self._is_referenced(cid):
             # Another process added a reference while it still saw the pin.
-            self._node.pin(cids.parse(cid), self._pin)
+            self._node.pin(cids.parse(cid), self.pin_name)
 
     def _is_referenced(self, cid: str) -> bool:
         return any(ref.cid == cid for ref in self.all())
@@ -220,7 +215,7 @@ class PinReferences:
                 self._node.address,
             )
             try:
-                self._node.pin(cids.parse(cid), self._pin)
+                self._node.pin(cids.parse(cid), self.pin_name)
             except errors.ChunkMissing as error:
                 LOG.error('%s', error)
                 lost.append(cid)
@@ -228,7 +223,7 @@ class PinReferences:
         orphans = {
             cid
             for cid, name in pinned.items()
-            if name == self._pin and cid not in referenced
+            if name == self.pin_name and cid not in referenced
         }
         self._orphans = {cid: self._orphans.get(cid, now) for cid in orphans}
         for cid, since in self._orphans.items():
