@@ -83,6 +83,7 @@ def keep_apart(place=NOWHERE):
     """Restrict oslo.config in this process to searching one directory, and
     move glance_geo's default directories to ``$GLANCE_GEO_SCRATCH``.
     """
+    scratch = os.environ.get(SCRATCH, '')
 
     def restrict_search(cfg):
         if not hasattr(cfg, '_get_config_dirs'):
@@ -98,7 +99,7 @@ def keep_apart(place=NOWHERE):
                 option.default = _WRITTEN.sub(scratch, option.default)
 
     _after_import('oslo_config.cfg', restrict_search)
-    if scratch := os.environ.get(SCRATCH):
+    if scratch:
         _after_import(
             'glance_geo.conf.options',
             lambda module: move_defaults(module.site_opts),
