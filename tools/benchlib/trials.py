@@ -216,6 +216,8 @@ class StockTrials(Trials):
 
     def start(self, edges: int) -> None:
         super().start(edges)
+        # One worker may accept all downloads, and none must wait for a thread.
+        self._lab.threads += edges
         self._lab.image_caches = caches = self._edges[: self._runs]
         self._lab.up(
             [*self._edges, ORIGIN],

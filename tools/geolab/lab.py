@@ -41,6 +41,7 @@ class Lab:
     :ivar code: site -> virtual environment with another Glance; other sites
         run in this environment
     :ivar workers: number of worker processes of each glance-api
+    :ivar threads: number of threads of each worker
     :ivar timers: lines of ``[glance_geo]`` that shorten the agents' timers;
         an empty string leaves every option at its default
     :ivar image_caches: the sites whose glance-api has Glance's image cache
@@ -49,6 +50,7 @@ class Lab:
     def __init__(self, directory):
         self.code = {}
         self.workers = 2
+        self.threads = 8
         self.timers = layout.SHORT_TIMERS
         self.image_caches = ()
         self.directory = Path(directory).absolute()

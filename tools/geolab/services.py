@@ -36,7 +36,7 @@ def _api(lab, name):
     site = lab.sites[name]
     argv = [
         program('gunicorn', lab.code.get(name)),
-        *('-w', str(lab.workers), '--threads', '8'),
+        *('-w', str(lab.workers), '--threads', str(lab.threads)),
         *('-b', urlsplit(site['endpoint']).netloc),
         # When dozens of workers start at once, each can take minutes.
         *('--timeout', '600', '--graceful-timeout', '3'),
