@@ -2,12 +2,13 @@
 """The Ansible role turns machines that run a stock Glance into one cloud.
 
 Debian's Ansible runs on a machine of its own, and uses SSH. Each stage
-continues from the previous one, so this is one test. The output of each run is
-in ``run-N.log`` in the test's temporary directory.
+of a test continues from the previous one. The output of each run is in
+``run-N.log`` in the test's temporary directory.
 """
 
 import base64
 import re
+import subprocess
 import time
 
 import pytest
@@ -42,6 +43,14 @@ until grep -q 'TASK.*{task}' killed.log; do
 done
 kill -KILL -- -$!
 cat killed.log
+"""
+# This release has no tag.
+RELEASE_0_9_0 = '9c937ff54385ad8e1c7bc36b422b8cd5883856a1^'
+CATALOGUE = f"""{AS_ALICE}
+openstack image list --long -f value --sort-column ID
+openstack image member list shared -f value
+glance-geo conflicts list -f value -c id -c field -c site -c value
+glance-geo trash list -f value -c id -c name
 """
 
 
@@ -168,16 +177,6 @@ def a_fourth_site_joins_after_an_interruption(control, sites):
     sites['lyon'].must(AS_ALICE + DOWNLOAD_AT_SECOND_NODE)
 
 
-def a_new_release_is_installed(control, sites):
-    before = sites['nantes'].must('glance-geo --version')
-    api_pid = sites['nantes'].must(API_PID)
-    control.machine.must(reader.NEW_RELEASE + 'rm -r glance_geo/dist')
-    assert control.play('-l nantes') == {'nantes'}
-    assert sites['nantes'].must('glance-geo --version') != before
-    assert sites['nantes'].must(API_PID) != api_pid
-    assert serves(sites['nantes'], 'new')
-
-
 def no_secret_was_logged(control, sites):
     secrets = [
         stock_cloud.DATABASE_PASSWORD,
@@ -210,5 +209,86 @@ def test_the_role_joins_stock_glances_into_one_cloud(tmp_path):
         a_missing_ca_is_not_replaced(control, sites)
         half_a_site_is_not_migrated(control, sites)
         a_fourth_site_joins_after_an_interruption(control, sites)
-        a_new_release_is_installed(control, sites)
         no_secret_was_logged(control, sites)
+
+
+def release_0_9_0_writes_data(control, sites, archive):
+    paris, nantes = sites['paris'], sites['nantes']
+    control.machine.path('/root/old.tar').write_bytes(archive)
+    control.machine.must('mv glance_geo new; tar -xf old.tar')
+    for machine in sites.values():
+        machine.must('apt-get install -dy python3-httpx', online=True)
+    control.group['vars']['glance_geo_options'] = {'rpc_timeout': 60}
+    control.play()
+    for name in ('shared', 'deleted'):
+        upload(nantes, name, '--tag old --property geo_policy=everywhere')
+        soon_serves(paris, name)
+    nantes.must(
+        'openstack image delete deleted\n'
+        '. ~/login/as admin admin; openstack image add project shared admin\n'
+        'systemctl stop glance-geo-agent'
+    )
+    for machine in (paris, nantes):
+        machine.must(
+            f'{AS_ALICE}openstack image set --os-distro $HOSTNAME shared'
+        )
+    nantes.must('systemctl start glance-geo-agent')
+    until(lambda: 'os_distro' in paris.must('glance-geo conflicts list'), 300)
+
+
+def upgrade(control, machine):
+    assert machine.must('glance-geo --version').endswith(' 0.9.0\n')
+    machine.must('glance-geo backup create /mnt/backup/before-upgrade')
+    assert control.play(f'-l {machine.name}') == {machine.name}
+    assert 'rpc_timeout was removed' in control.logs[-1]
+    assert not machine.must('glance-geo --version').endswith(' 0.9.0\n')
+
+
+def mixed_releases_exchange_only_metadata(new, old):
+    for machine in (new, old):
+        upload(machine, machine.name, '--property geo_policy=everywhere')
+    for machine, other in ((new, old), (old, new)):
+        status = f'openstack image show {other.name} -f value -c status'
+        until(lambda m=machine, c=status: m.run(c).stdout == 'active\n', 300)
+        assert serves(machine, 'shared')
+        download = machine.run(f'openstack image save --file x {other.name}')
+        assert '503' in download.stderr
+
+
+def all_data_is_readable(sites):
+    names = ['shared', 'paris', 'nantes', *(f'old-{site}' for site in sites)]
+    trashed = sites['paris'].must('glance-geo trash list -f value -c id')
+    sites['paris'].must(f'glance-geo trash restore {trashed}')
+    for machine in sites.values():
+        for name in (*names, 'deleted'):
+            soon_serves(machine, name)
+    for machine in sites.values():
+        machine.must('glance-geo store check; glance-geo audit')
+        machine.must('systemctl start glance-geo-backup')
+        until(lambda m=machine: not m.run('glance-geo check').returncode, 300)
+
+
+@pytest.mark.long
+@pytest.mark.root
+def test_the_role_upgrades_0_9_0_one_site_at_a_time(tmp_path):
+    machines.needed()
+    command = ['git', 'archive', '--prefix=glance_geo/', RELEASE_0_9_0]
+    archive = subprocess.run(command, cwd=ROOT, capture_output=True).stdout
+    if not archive:
+        pytest.skip('0.9.0 is not in the history: use a full git clone')
+    with machines.Network() as network:
+        operator = reader.Reader(network, tmp_path)
+        stock_cloud.start_three_sites(operator)
+        control, sites = Control(network, operator, tmp_path), operator.sites
+        release_0_9_0_writes_data(control, sites, archive)
+        before = sites['paris'].must(CATALOGUE)
+        control.machine.must('rm -r glance_geo; mv new glance_geo')
+        upgrade(control, sites['paris'])
+        assert sites['paris'].must(CATALOGUE) == before
+        mixed_releases_exchange_only_metadata(sites['paris'], sites['nantes'])
+        upgrade(control, sites['rennes'])
+        upgrade(control, sites['nantes'])
+        for machine in sites.values():
+            after = machine.must(CATALOGUE)
+            assert {*before.splitlines()} <= {*after.splitlines()}
+        all_data_is_readable(sites)

@@ -71,6 +71,14 @@ systemctl start mariadb redis-server
 mariadb -e "CREATE DATABASE glance CHARACTER SET utf8;
     GRANT ALL ON glance.* TO glance IDENTIFIED BY '{DATABASE_PASSWORD}'"
 """
+# The tests poll with this script, and "openstack" takes seconds to start.
+_DOWNLOAD = """
+find /run/token -mmin -30 -size +0 | grep -q . ||
+    openstack token issue -f value -c id > /run/token
+get() {{ curl -fsS -H "X-Auth-Token: $(cat /run/token)" "localhost:9292$1"; }}
+get "$(get '/v2/images?name={name}' | grep -o '/v2/images/[^"]*/file')" |
+    cmp - <(seq -f '{name} %g' 50000)
+"""
 _SQLITE = 'sqlite:////var/lib/glance/glance.db'
 _MARIADB = f'mysql+pymysql://glance:{DATABASE_PASSWORD}@192.0.2.4/glance'
 
@@ -103,20 +111,17 @@ def _start_site(machine: machines.Machine, database: str = _SQLITE) -> None:
     upload(machine, f'old-{site}')
 
 
-def upload(machine: machines.Machine, name: str) -> None:
+def upload(machine: machines.Machine, name: str, options: str = '') -> None:
     """Create an image as alice. It contains its name, repeated."""
     machine.must(
         f'{AS_ALICE}seq -f "{name} %g" 50000 > upload.raw\n'
-        f'openstack image create --file upload.raw {name}'
+        f'openstack image create --file upload.raw {options} {name}'
     )
 
 
 def serves(machine: machines.Machine, name: str) -> bool:
     """Return whether a site returns the data that ``upload`` stored."""
-    return not machine.run(
-        f'{AS_ALICE}openstack image save --file download.raw {name}\n'
-        f'seq -f "{name} %g" 50000 | cmp - download.raw'
-    ).returncode
+    return not machine.run(AS_ALICE + _DOWNLOAD.format(name=name)).returncode
 
 
 def start_three_sites(operator: reader.Reader) -> None:
