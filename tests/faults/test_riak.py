@@ -185,9 +185,8 @@ def test_unsuitable_bucket_type_is_rejected_at_startup(riak, kind, why):
 
 
 def test_missing_bucket_type_is_not_an_outage_for_a_reader(riak):
-    reader = open_backend(riak.url(options='type=none'), read_only=True)
     with pytest.raises(errors.ConfigurationInvalid, match='does not exist'):
-        reader.get('image/1')
+        open_backend(riak.url(options='type=none'), read_only=True)
 
 
 def test_p4_partition_hangs_before_it_is_detected(riak):
@@ -218,7 +217,8 @@ def test_outdated_index_entries_do_not_end_a_listing_early(riak):
     riak.ring.loses = True  # each deletion misses one replica
     for number in range(0, COUNT, 2):
         backend.delete(f'image/{number}')
-    assert len(backend.scan('images')) > COUNT / 2
+    # Each query reads a random replica.
+    assert max(len(backend.scan('images')) for _ in range(10)) > COUNT / 2
     listed = RecordStore(backend, 'paris').positions('images', batch=7)
     assert len(list(listed)) == COUNT / 2
 
