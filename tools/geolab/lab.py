@@ -52,7 +52,7 @@ class Lab:
         self.workers = 2
         self.threads = 8
         self.timers = layout.SHORT_TIMERS
-        self.image_caches = ()
+        self.image_caches: list[str] = []
         self.directory = Path(directory).absolute()
         self._state_file = self.directory / 'lab.json'
         self._started = {}
