@@ -116,7 +116,7 @@ test-long: WORKERS = 2
 test-long:
 	@$(PYTHON) tests/support/shards.py '$(SHARD)'
 	@$(MAKE) --no-print-directory system-env $(if $(filter deployment,$(SHARD)),$(TOX))
-	$(if $(filter deployment,$(SHARD)),$(TOX) run -q -e nova)
+	$(if $(filter deployment,$(SHARD)),$(TOX) run -q -e nova && $(TOX) run -q -e horizon)
 	GLANCE_GEO_TEST_SEED=$${GLANCE_GEO_TEST_SEED:-fresh} \
 	  PYTHONHASHSEED=$${PYTHONHASHSEED:-$$(shuf -i 1-4294967295 -n 1)} \
 	  $(PYTEST) --shard $(SHARD) $(if $(filter model,$(SHARD)),--dist load)

@@ -69,7 +69,7 @@ SHARDS = (
     Shard(
         'deployment',
         45,
-        'the guide, containers, Ansible, kolla, packages, Nova, Ceph',
+        'the guide, containers, Ansible, kolla, packages, Nova, Horizon, Ceph',
         (
             'consumers/',
             'functional/test_ansible_role.py',
