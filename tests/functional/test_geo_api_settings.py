@@ -6,7 +6,7 @@ returns the available information when the agent is down.
 import pytest
 
 from tests.support.geo_api import ask, replicas
-from tests.support.labs import Client, serve
+from tests.support.labs import Client, serve, wait
 
 _PROTECTIONS = """\
 [^geo_(sites|policy)$]
@@ -24,6 +24,7 @@ _POLICY = """\
 "geo:get_transfers": "role:manager"
 "geo:manage_transfers": "role:manager"
 "geo:set_placement": "role:manager"
+"geo:get_replicas": "project_id:%(project_id)s"
 """
 
 
@@ -54,6 +55,14 @@ def test_the_policy_file_is_enforced(lab, paris):
     assert 'to see the reason' in ask(
         manager, 'POST /transfers/pause', {'site': 'lyon'}, 409
     )
+
+
+def test_p7_the_policy_for_replicas_also_hides_the_home_site(lab, paris):
+    image = paris.create('d', b'bits', visibility='community')
+    wait(lambda: paris.show(image).get('os_geo_home') == 'paris', 120)
+    stranger = Client(lab, 'paris', 'bob:other:member')
+    assert 'os_geo_home' not in stranger.show(image)
+    assert not stranger.listed(visibility='community', os_geo_home='paris')
 
 
 def test_p7_protected_properties_are_not_shown_or_changed(paris, admin):
