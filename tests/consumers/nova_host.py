@@ -6,6 +6,7 @@ import signal
 from pathlib import Path
 from xmlrpc.client import ServerProxy
 
+from tests.support import mariadb
 from tests.support.documents import ROOT
 from tests.support.labs import processes
 
@@ -39,26 +40,22 @@ _PLACEMENT = """
 [api]
 auth_strategy = noauth2
 [placement_database]
-connection = sqlite:///placement.db
+connection = {database}
 sync_on_startup = true
 """
-# SQLite admits one writer, so heartbeats and libvirt's events are disabled.
 _NOVA = """
 [DEFAULT]
 state_path = {directory}
 transport_url = fake:/
 compute_driver = libvirt.LibvirtDriver
 my_ip = 127.0.0.1
-report_interval = 0
 service_down_time = 86400
 rpc_response_timeout = 300
 default_log_levels = placement=WARN,oslo_policy=WARN
-[workarounds]
-handle_virt_lifecycle_events = false
 [api_database]
-connection = sqlite:///api.db
+connection = {api_database}
 [database]
-connection = sqlite:///main.db
+connection = {database}
 [oslo_concurrency]
 lock_path = {directory}
 [scheduler]
@@ -93,9 +90,19 @@ def run_nova(host, glance):
     instances = host.directory / 'instances'
     socket.parent.mkdir(parents=True)
     instances.mkdir(exist_ok=True)
-    (directory / 'placement.conf').write_text(_PLACEMENT)
+    # Nova writes from several threads at once, which SQLite would refuse.
+    new_database = mariadb.shared_server().database
+    (directory / 'placement.conf').write_text(
+        _PLACEMENT.format(database=new_database())
+    )
     (directory / 'nova.conf').write_text(
-        _NOVA.format(directory=directory, glance=glance, socket=socket)
+        _NOVA.format(
+            directory=directory,
+            glance=glance,
+            socket=socket,
+            api_database=new_database(),
+            database=new_database(),
+        )
     )
 
     def start(role, command, ready):
@@ -111,11 +118,8 @@ def run_nova(host, glance):
     try:
         start('libvirt', [*_UNSHARE.split(), 'sh', '-c', _LIBVIRT], socket)
         script = Path(__file__).with_name('nova_services.py')
-        start(
-            'nova',
-            [str(PYTHON), str(script), 'nova.conf', str(host.conf)],
-            url,
-        )
+        arguments = new_database(), 'nova.conf', str(host.conf)
+        start('nova', [str(PYTHON), str(script), *arguments], url)
         yield ServerProxy(url.read_text())
     finally:
         processes.end(directory, number=signal.SIGKILL)

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Nova's conductor, scheduler and compute service, with Placement.
 
-Usage: ``nova_services.py CONFIG_FILE...``, in the tox environment ``nova``, in
-a directory with ``placement.conf``. The services are unmodified, and share one
-process instead of a message broker. ``Api`` takes the place of nova-api: it is
-served by XML-RPC, at the URL that is written to the file ``url``.
+Usage: ``nova_services.py CELL0_URL CONFIG_FILE...``, in the tox environment
+``nova``, in a directory with ``placement.conf``. The services are unmodified,
+and share one process instead of a message broker. ``Api`` takes the place of
+nova-api: it is served by XML-RPC, at the URL in the file ``url``.
 """
 
 from nova import monkey_patch
@@ -12,10 +12,8 @@ from nova import monkey_patch
 monkey_patch.patch(backend='threading')
 
 # ruff: noqa: E402
-import contextlib
 import json
 import os
-import sqlite3
 import sys
 import threading
 import uuid
@@ -50,23 +48,23 @@ def serve(group, application):
     CONF.set_override('endpoint_override', url, group)
 
 
-def create_cells(admin):
-    for name in ('api', 'main'):
-        migration.db_sync(database=name)
-        with contextlib.closing(sqlite3.connect(f'{name}.db')) as database:
-            database.execute('VACUUM INTO ?', [f'{name}0.db'])
-            database.execute(
-                'PRAGMA journal_mode = WAL'
-            )  # Readers never wait.
-    cells = {objects.CellMapping.CELL0_UUID: 'main0', uuid.uuid4(): 'main'}
-    for cell, name in cells.items():
-        objects.CellMapping(
+def create_cells(admin, cell0_url):
+    migration.db_sync(database='api')
+    urls = {
+        objects.CellMapping.CELL0_UUID: cell0_url,
+        str(uuid.uuid4()): CONF.database.connection,
+    }
+    for cell_id, url in urls.items():
+        cell = objects.CellMapping(
             admin,
-            uuid=str(cell),
-            name=name,
+            uuid=cell_id,
+            name=cell_id,
             transport_url=CONF.transport_url,
-            database_connection=f'sqlite:///{name}.db',
-        ).create()
+            database_connection=url,
+        )
+        cell.create()
+        with context.target_cell(admin, cell) as targeted:
+            migration.db_sync(context=targeted)
 
 
 def start(name):
@@ -134,7 +132,7 @@ class Api:
         )
 
 
-def main(*files):
+def main(cell0_url, *files):
     os.environ['OS_PLACEMENT_CONFIG_DIR'] = '.'
     application = placement.init_application()
     config.parse_args(['nova', *(f'--config-file={name}' for name in files)])
@@ -143,7 +141,7 @@ def main(*files):
     serve('neutron', neutron)
     nova.privsep.sys_admin_pctxt.set_client_mode(False)  # This is root.
     admin = context.get_admin_context()
-    create_cells(admin)
+    create_cells(admin, cell0_url)
     *_, compute = map(start, ('conductor', 'scheduler', 'compute'))
     objects.host_mapping.discover_hosts(admin)
     objects.Flavor(
