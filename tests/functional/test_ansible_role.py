@@ -45,7 +45,7 @@ kill -KILL -- -$!
 cat killed.log
 """
 # This release has no tag.
-RELEASE_0_9_0 = '9c937ff54385ad8e1c7bc36b422b8cd5883856a1^'
+RELEASE_0_9_0 = '142b773041bbe00f2e1230b2bba7034bf23e210b'
 CATALOGUE = f"""{AS_ALICE}
 openstack image list --long -f value --sort-column ID
 openstack image member list shared -f value
