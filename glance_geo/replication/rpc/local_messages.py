@@ -262,7 +262,6 @@ class LeaveResponse(Result, frozen=True):
     released_by: str | None
 
 
-# -- routes -------------------------------------------------------------------
 class SiteViewRequest(Message, frozen=True):
     """Asks where the data of some images is, as seen from this site.
 
@@ -285,6 +284,7 @@ class SiteView(Result, frozen=True):
     availability: str | None
 
 
+# -- routes -------------------------------------------------------------------
 class LocalPool(enum.StrEnum):
     """The thread pools of the local server. Calls that wait for other sites or
     take long are kept apart, so that they cannot block status requests.
