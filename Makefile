@@ -13,7 +13,7 @@
 # make evaluation          compare the backends with stock Glance over a WAN (needs
 #                          root, 20 minutes); writes a report to .cache/evaluation
 # make results             measure and plot the manual's results page again (needs
-#                          root, 35 minutes); replaces doc/source/results
+#                          root, one hour); replaces doc/source/results
 # make kubo                install Kubo (IPFS) from conda-forge in .cache/kubo,
 #                          for the tests and the lab
 # make venv                the environment of the demo and the tests, in .venv-lab
@@ -158,7 +158,7 @@ RESULTS := doc/source/results
 results: $(STAMP)
 	$(INSTALL) -r tools/bench-requirements.txt
 	$(VENV)/bin/python -W ignore tools/bench compare --out $(RESULTS)
-	$(VENV)/bin/python -W ignore tools/bench boot --rates 100 --runs 3 --out $(RESULTS)
+	$(VENV)/bin/python -W ignore tools/bench boot --rates 20 100 --runs 3 --out $(RESULTS)
 
 images: $(STAMP)
 	$(VENV)/bin/python tools/make-images --dir .cache/images
