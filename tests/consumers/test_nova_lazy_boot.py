@@ -63,7 +63,7 @@ class Cloud:
         """Limit the link to a rate in bytes per second."""
         with open(self.lab.directory / 'rennes/etc/glance-api.conf', 'a') as f:
             f.write(f'\n[glance_geo]\ntransfer_rate = {rate}\n')
-        self.lab.send_signal('rennes', 'agent', signal.SIGHUP)
+        os.kill(self.lab.main_pid('rennes', 'agent'), signal.SIGHUP)
 
     def traffic(self):
         return sum(self.lab.bytes().values())

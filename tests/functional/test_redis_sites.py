@@ -8,7 +8,6 @@ import signal
 from pathlib import Path
 
 import pytest
-from geolab import processes
 
 from glance_geo.operations import record_files
 from tests.support.labs import ask_agent, command, geo_json, serve, wait
@@ -58,12 +57,7 @@ def test_p7_certificates_are_reloaded_on_sighup(lab):
             Path(row['directory']) / file,
             lab.directory / 'paris' / 'etc' / 'keys',
         )
-    (agent,) = (
-        pid
-        for pid, role in processes.running(lab.directory).items()
-        if role == 'paris/agent'
-    )
-    os.kill(agent, signal.SIGHUP)
+    os.kill(lab.main_pid('paris', 'agent'), signal.SIGHUP)
     wait(
         lambda: (
             ask_agent(lab, 'paris', '/status')['certificate']['days_left']

@@ -179,11 +179,7 @@ def swarm(tmp_path):
 
 
 def test_threads_stay_bounded_in_a_swarm_of_ten_sites(swarm, rng):
-    agents = {
-        service: pid
-        for pid, service in processes.running(swarm.directory).items()
-        if service.endswith('/agent')
-    }
+    agents = {site: swarm.main_pid(site, 'agent') for site in SWARM_SITES}
     peaks = dict.fromkeys(sorted(agents), 0)
     incomplete = list(SWARM_SITES)
     Client(swarm, SWARM_SITES[0]).create(
@@ -201,5 +197,4 @@ def test_threads_stay_bounded_in_a_swarm_of_ten_sites(swarm, rng):
     # An idle thread lives for 20 seconds, so the samples miss no peak.
     assert poll(sample_until_replicated, 600, 1.0), incomplete
     print('peak threads:', peaks)
-    assert len(peaks) == len(SWARM_SITES)
     assert max(peaks.values()) <= MAX_SWARM_THREADS

@@ -13,7 +13,6 @@ import signal
 import uuid
 
 import pytest
-from geolab import processes
 
 from tests.support import kubo
 from tests.support.labs import (
@@ -118,8 +117,7 @@ def test_an_empty_image(sites):
 def limited(lab, site, rate):
     """Set ``transfer_rate`` at a site while the enclosed block runs."""
     path = lab.directory / site / 'etc' / 'glance-api.conf'
-    original, running = path.read_text(), processes.running(lab.directory)
-    (agent,) = (pid for pid in running if running[pid] == f'{site}/agent')
+    original, agent = path.read_text(), lab.main_pid(site, 'agent')
 
     def limit():
         received = ask_agent(lab, site, '/status')['transfers']['received']

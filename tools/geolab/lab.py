@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Lab operations: start and stop sites, and cut, shape and restore links."""
 
+import contextlib
 import itertools
 import json
 import os
@@ -405,6 +406,17 @@ class Lab:
         processes.end(
             self.directory, f'{self._site(name)}/{role}', signal.SIGKILL
         )
+
+    def main_pid(self, name, role):
+        """Return the process ID of a service, not that of a child, such as
+        an agent's encoder. The service must be running.
+        """
+        running = processes.running(self.directory)
+        for pid in (p for p in running if running[p] == f'{name}/{role}'):
+            with contextlib.suppress(ProcessLookupError):
+                if os.getsid(pid) == pid:
+                    return pid
+        raise LabError(f'{role} of {name} is not running')
 
     def send_signal(self, name, role, number):
         """Send a signal, such as SIGSTOP, to the processes of a role."""
