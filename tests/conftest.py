@@ -1,4 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
+import contextlib
 import gc
 import json
 import os
@@ -129,3 +130,10 @@ def glance_work_directory(tmp_path_factory):
     for entry in layout.shipped_paste().parent.iterdir():
         (directory / 'etc' / entry.name).symlink_to(entry)
     return directory
+
+
+@pytest.fixture(autouse=True)
+def restore_working_directory():
+    """libfuse changes to ``/`` when a test serves a mount in its process."""
+    with contextlib.chdir('.'):
+        yield
