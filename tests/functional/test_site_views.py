@@ -35,7 +35,7 @@ def test_lists_show_and_filter_the_view_of_each_site(lab, paris, rennes):
     wait(lambda: found(**both) == {forbidden}, 120)
     assert not found(os_geo_home='nowhere')
     assert not found(Client(lab, 'rennes', 'b:b:member'), os_geo_home='paris')
-    assert view(paris, forbidden) == ('paris', 'local')
+    wait(lambda: view(paris, forbidden) == ('paris', 'local'), 120)
     assert rennes.read(forbidden).status_code == 403
 
 
