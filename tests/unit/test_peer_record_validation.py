@@ -10,6 +10,7 @@ from hypothesis import given
 
 from glance_geo.core import errors
 from glance_geo.core.records import codec, digests, validation
+from glance_geo.core.records.pages import RecordPage
 from glance_geo.core.records.record import Creation, Record, Sibling
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.stability_rounds import Round
@@ -20,6 +21,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.messages import DigestRequest, DigestResponse
+from glance_geo.replication.rpc.vector_cache import PeerVectorCache
 from glance_geo.replication.sync.pull import pull
 from tests.property.sync import Peer
 from tests.support import audits
@@ -389,9 +391,10 @@ def test_p7_digests_buckets_and_keys_are_validated(origin):
         [],
         [{}, {}],
         {},
-        [{}, {}, 'x'],
-        [{}, {'a': -1}, None],
-        [{'a': 'x'}, {}, b''],
+        [{}, {}, None],
+        [{}, {}, 'x', 1],
+        [{}, {'a': -1}, None, 1],
+        [{'a': 'x'}, {}, b'', 1],
     ):
         with pytest.raises(errors.PeerMisbehaved):
             validation.parse_page_trailer(invalid, {})
@@ -437,3 +440,13 @@ def test_p4_audit_accepts_only_requested_records(origin):
     assert {
         quarantined.reason for quarantined in local.quarantine.pending()
     } == {'the peer sent a record that was not requested'}
+
+
+def test_p4_pages_have_the_form_that_release_0_9_0_uses():
+    """That release sends another trailer unless the caller asks for deltas."""
+    known = {'paris.1': 5, 'rennes.1': 2}
+    newer = known | {'paris.1': 7}
+    trailer = [{'paris.1': 7}, None, None, 1]
+    assert PeerVectorCache().request(known).differences
+    assert RecordPage(newer).trailer(known) == trailer
+    assert validation.parse_page_trailer(trailer, known) == (newer, None, None)

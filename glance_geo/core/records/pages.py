@@ -6,6 +6,9 @@ from collections.abc import Iterable
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, Record, Unreadable
 
+# This last item tells release 0.9.0 that a trailer's vectors are deltas.
+_DELTA_ENCODED = 1
+
 
 class RecordPage:
     """One page of changed records that a site sends to a peer.
@@ -53,4 +56,5 @@ class RecordPage:
             if self.through is None
             else vectors.difference(self.through, peer_vector),
             self.marker_cursor,
+            _DELTA_ENCODED,
         ]

@@ -433,12 +433,12 @@ def parse_page_trailer(
         continue the peer's list of deletion markers, or None
     :raises PeerMisbehaved: the message is malformed
     """
-    if not isinstance(trailer, list | tuple) or len(trailer) != 3:
+    if not isinstance(trailer, list | tuple) or len(trailer) != 4:
         raise errors.PeerMisbehaved(
             'the peer sent a page of metadata records with a malformed '
-            'trailer: it is not a list of 3 items'
+            'trailer: it is not a list of 4 items'
         )
-    delta, through, marker_cursor = trailer
+    delta, through, marker_cursor, _ = trailer
     return (
         parse_vector_delta(request_vector, delta),
         None

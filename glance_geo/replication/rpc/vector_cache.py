@@ -24,8 +24,7 @@ class PeerVectorCache:
     This site can then send only the differences between its own vector and the
     peer's.
 
-    :ivar vector: the vector that the peer reported last; None if there is
-        none, or if the peer does not accept such differences
+    :ivar vector: the vector that the peer reported last; None if there is none
     """
 
     def __init__(self) -> None:
@@ -40,7 +39,7 @@ class PeerVectorCache:
         """
         base = self.vector
         if base is None:
-            return RecordsRequest(vector)
+            return RecordsRequest(vector, differences=True)
         before, digest = self._digested
         if before != base:
             digest = vectors.digest(base)
