@@ -95,7 +95,7 @@ def inject_records(liar, *forged, vector=lambda honest: honest):
 
 def withhold_records(node):
     """Make a site answer every pull with an empty last page."""
-    page = frames([], framing.pack([{}, None, None]))
+    page = frames([], framing.pack([{}, None, None, 1]))
     node.tamper['/v1/records'] = lambda honest: page
 
 

@@ -50,7 +50,7 @@ def test_p7_deferred_records_use_bounded_memory(byzantine, monkeypatch):
             written(nantes, 'image', f'{n:08}{IMAGE[8:]}', fields, seen)
             for n in range(300)
         ),
-        framing.pack([vector_of(nantes), None, None]),
+        framing.pack([vector_of(nantes), None, None, 1]),
     )
     nantes.tamper['/v1/records'] = lambda honest: stream
     peer = paris.client(nantes)
@@ -100,7 +100,7 @@ def test_p7_overlong_vectors_are_refused(byzantine):
             413,
         )
     assert {r.client for r in paris.status().rejected_requests} == {'nantes'}
-    response = members.frames([], framing.pack([many, None, None]))
+    response = members.frames([], framing.pack([many, None, None, 1]))
     nantes.tamper['/v1/records'] = lambda honest: response
     error = byzantine.wait_for(lambda: sync_error(paris, nantes))
     assert 'bytes' in error or 'entries' in error
