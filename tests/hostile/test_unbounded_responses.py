@@ -30,7 +30,7 @@ def test_p7_endless_pages_are_aborted(byzantine, count):
     nantes.tamper['/v1/records'] = lambda honest: members.frames(
         [codec.encode(nantes.records.sign(record))] * count,
         framing.pack(
-            [{'nantes.x': 1 << 39}, {'nantes.x': next(numbers)}, None]
+            [{'nantes.x': 1 << 39}, {'nantes.x': next(numbers)}, None, 1]
         ),
     )
     byzantine.wait_for(lambda: 'almost empty' in sync_error(paris, nantes))
