@@ -119,7 +119,7 @@ test-long:
 	$(if $(filter deployment,$(SHARD)),$(TOX) run -q -e nova && $(TOX) run -q -e horizon)
 	GLANCE_GEO_TEST_SEED=$${GLANCE_GEO_TEST_SEED:-fresh} \
 	  PYTHONHASHSEED=$${PYTHONHASHSEED:-$$(shuf -i 1-4294967295 -n 1)} \
-	  $(PYTEST) --shard $(SHARD) $(if $(filter model,$(SHARD)),--dist load)
+	  $(PYTEST) --shard=$(SHARD) $(if $(filter model,$(SHARD)),--dist load)
 
 # setuptools would reuse the file lists of an earlier build.
 dist: $(TOX)
