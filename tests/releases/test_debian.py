@@ -16,7 +16,7 @@ apt-get update
 DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
     python3-pytest python3-hypothesis python3-ddt python3-oslotest \
     python3-requests-mock python3-boto3 python3-xattr python3-pymysql \
-    redis-server gunicorn e2fsprogs \
+    python3-httpx redis-server gunicorn e2fsprogs \
     apache2 libapache2-mod-wsgi-py3
 systemctl disable --now apache2 redis-server
 """
