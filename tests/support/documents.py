@@ -90,7 +90,9 @@ def steps(chapter: str) -> list[Block]:
     """Return the command blocks of a chapter of the operator guide."""
     commands = []
     for block in blocks(CHAPTERS / f'{chapter}.rst'):
-        if block.caption.startswith('At '):
+        if block.language == 'ini':
+            continue  # Its caption says where the file belongs.
+        if block.language == 'bash' and block.caption.startswith('At '):
             commands.append(block)
         elif block.caption in ('Output', 'Output after a short wait'):
             commands[-1] = dataclasses.replace(commands[-1], prints=block)
