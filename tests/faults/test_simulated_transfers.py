@@ -219,6 +219,8 @@ def delay_spikes(stage):
 def killed(stage):
     """The origin and the readers are killed and started again."""
     stage.cuts_links = True
+    # Concurrent faults start in any order, and some modify a running agent.
+    yield 0.01
     for node in stage.rng.sample([stage.origin, *stage.readers], 3):
         node.kill()
         yield stage.some_seconds(0.5)
