@@ -7,11 +7,13 @@ waits, so an hour takes seconds. The disks are real.
 
 import contextlib
 import datetime
+import fcntl
 import functools
 import itertools
 import random
 import secrets
 import time
+import weakref
 from concurrent.futures import Executor, Future
 
 from oslo_utils import timeutils
@@ -31,6 +33,7 @@ from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.transfer.encoder import run as run_encoder
 from glance_geo.store import body, download, stall_limit
+from glance_geo.store.chunks import packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.cloud import environment, network, programs
 
@@ -45,9 +48,16 @@ class _NodeProcess(Process):
 
     def __init__(self, clock, node):
         super().__init__(clock)
-        self.node = node
+        self.node, self.locked_files = node, weakref.WeakSet()
 
     skew = property(lambda self: self.node.clock_error, lambda *_: None)
+
+    def end(self):
+        """Kill the process, and release its file locks as the kernel would."""
+        super().end()
+        for file in self.locked_files:
+            if not file.closed:
+                fcntl.flock(file, fcntl.LOCK_UN)
 
 
 class _InlineExecutor(Executor):
@@ -145,6 +155,9 @@ class Simulation(environment.Environment):
         self.patch(download, 'ThreadPoolExecutor', _InlineExecutor)
         self.patch(encoder, 'run_in_child', _encode_inline)
         self.patch(stall_limit, 'ThreadPoolExecutor', _InlineExecutor)
+        self.patch(
+            packs, 'create_locked_file', self._owned(packs.create_locked_file)
+        )
         self.patch(agent, 'serve_local', self._serve_local)
         self.patch(agent, 'serve_peers', self._serve_peers)
         self.patch(assembly, 'https_transport', self._new_transport)
@@ -160,6 +173,17 @@ class Simulation(environment.Environment):
         """Replace default arguments that were bound to the real clock."""
         original = getattr(module, name)
         self.patch(module, name, functools.partial(original, **clocks))
+
+    def _owned(self, create):
+        """Record which process holds each lock in a chunk store."""
+
+        def create_owned(*arguments, **options):
+            file = create(*arguments, **options)
+            if isinstance(self.clock.process, _NodeProcess):
+                self.clock.process.locked_files.add(file)
+            return file
+
+        return create_owned
 
     def _new_runtime(self):
         return self.clock.runtime(self.clock.process)
