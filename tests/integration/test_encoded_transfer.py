@@ -336,13 +336,18 @@ def test_p5_a_busy_decoder_makes_blocks_come_stored(cloud, rng, monkeypatch):
 
 
 # -- the cache ----------------------------------------------------------------
+@pytest.mark.parametrize('rate', [10 * MB, 50_000], ids=['whole', 'in parts'])
 @pytest.mark.parametrize('is_deleted', [True, False])
 def test_p2_the_cache_may_be_lost_during_a_download(
-    cloud, old, new, is_deleted
+    cloud, rng, old, is_deleted, rate
 ):
     paris, rennes, _ = cloud
     upload(cloud, old, rennes)
-    image = upload(cloud, new)
+    # The new data makes each delta larger than any other response.
+    image = upload(cloud, new := update(rng, old, new_fraction=0.2))
+    cloud.sleep(10)
+    assert cached_files(paris)
+    rennes.reload(transfer_rate=rate)
 
     def damage(body):
         if len(body) > 10_000 and is_deleted:

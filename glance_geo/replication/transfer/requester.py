@@ -127,7 +127,8 @@ class BlockRequester:
             with the names of the chunks that the source lacks
         :raises Unreachable, PeerRefused: the request failed
         :raises PeerMisbehaved, ChunkCorrupt: the response was rejected
-        :raises Cancelled: the schedule has cancelled the request
+        :raises Cancelled: the schedule has cancelled the request, or the
+            request must be repeated for the stored form
         """
         request, block = exchange.request, exchange.block
         message, bases = self._message(exchange)
@@ -281,10 +282,9 @@ class BlockRequester:
             rest = replace(message, offset=len(encoded), bases=bases)
             part = self._call(exchange, rest, on_received).encoded
             if len(part) < min(size - len(encoded), _MIN_PROGRESS_BYTES):
-                raise errors.PeerRefused(
-                    f'{exchange.source.peer.label} no longer has an encoded '
-                    'block that it had begun to send'
-                )
+                # The source's cache has lost the block, but not the chunks.
+                exchange.stored_only.add(exchange.source.node)
+                raise Cancelled
             encoded += part
         return replace(response, encoded=encoded)
 
