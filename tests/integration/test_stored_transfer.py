@@ -49,8 +49,10 @@ def test_p5_chunks_are_not_compressed_again(cloud, data, image):
         assert rennes.images.download(image) == data
     origin, replica = (stored_chunks(node, image) for node in cloud)
     names = packs.names_of(origin)
-    assert names
-    assert replica.load_stored(names) == origin.load_stored(names)
+    chunks = origin.load_stored(names)
+    # Only the hole may be left out of the comparison.
+    assert sum(chunk.raw for chunk in chunks.values()) >= len(data) - 300_000
+    assert replica.load_stored(names) == chunks
 
 
 def test_p2_a_sender_quarantines_a_corrupt_chunk(cloud, image):
