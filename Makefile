@@ -111,7 +111,7 @@ test-system: system-env docs
 	$(FIXED_SEEDS) $(PYTEST) -q --suite system
 
 # Each run uses new random seeds, and prints them. The model test is one file,
-# which the workers share.
+# which the workers share. Without the "=", pytest takes the shard "tools" for a path.
 test-long: WORKERS = 2
 test-long:
 	@$(PYTHON) tests/support/shards.py '$(SHARD)'

@@ -50,7 +50,10 @@ _OnReceived = Callable[[int, int, EncodingName | None], None]
 
 
 class Cancelled(Exception):
-    """The chunks of a request are no longer needed from its source."""
+    """A request has ended without data, and its source has not failed.
+
+    The schedule requests the chunks again if they are still needed.
+    """
 
 
 class Exchange(NamedTuple):
