@@ -5,6 +5,7 @@ A request reads a bounded number of records, an interrupted audit resumes, and
 the result equals that of a single pass.
 """
 
+import copy
 import itertools
 
 import pytest
@@ -69,17 +70,20 @@ def test_p4_batched_audit_repairs_the_same_as_a_single_pass(rng):
 
 
 def test_p4_interrupted_audit_resumes(rng):
-    paris, rennes = sites(rng, 2)
-    uninterrupted = Link(paris)
-    audits.audit(rennes, uninterrupted)
-    disturb(rng, [rennes], 12)
-    link = Link(paris)
+    def damaged_sites(rng):
+        paris, rennes = sites(rng, 2)
+        disturb(rng, [rennes], 12)
+        return paris, rennes, Link(paris)
+
+    _, twin, uninterrupted = damaged_sites(copy.copy(rng))
+    audits.audit(twin, uninterrupted)
+    paris, rennes, link = damaged_sites(rng)
     maintenance = audits.maintenance(rennes, link)
     cuts = audits.audit_over_flaky_link(maintenance, link, rng, 4)
     assert alike([paris, rennes])
     assert maintenance.last.merged == maintenance.repaired > 0
-    # Each batch takes at most three calls and restarts after an interruption.
-    assert link.calls <= 3 * uninterrupted.calls + 3 * cuts
+    # Only the calls that failed are repeated.
+    assert link.calls == uninterrupted.calls + cuts
     # An uninterrupted audit compares every record.
     link.left = None
     maintenance.audit()
