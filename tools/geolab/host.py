@@ -13,6 +13,7 @@ from geolab.lab import Lab
 
 def main(directory):
     lab = Lab(directory)
+    lab.timers = ''
     lab.up(**json.loads((lab.directory / 'up.json').read_text()))
 
 

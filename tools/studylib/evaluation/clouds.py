@@ -196,7 +196,7 @@ class LabCloud(Cloud):
     def __init__(self, directory, deployment, settings):
         super().__init__(directory, deployment, settings)
         self.lab = Lab(directory)
-        self.lab.workers = 1
+        self.lab.workers, self.lab.timers = 1, ''
 
     def up(self):
         self.lab.up(self.names, wan=f'cc={self.settings.cc}', **self._options)

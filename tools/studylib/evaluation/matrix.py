@@ -59,7 +59,7 @@ _LAN_REPEATS = 3
 # Per scenario: seconds on a LAN, and the number of sequential requests.
 _COSTS = {
     'requests': (6, 31),
-    'partition': (8, 2),
+    'partition': (18, 2),
     'distribution': (8, 0),
     'burst': (10, 6),
     'rally': (20, 50),

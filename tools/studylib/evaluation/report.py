@@ -37,8 +37,7 @@ def _setting(conditions: dict) -> str:
         f'{where} Each pair of sites has a link of {conditions["rate"]:g} '
         'Mbit/s (unlimited on a LAN). The TCP congestion control is '
         f'{conditions["cc"]}. Every backend syncs each write to disk. Agents '
-        'run with sync_interval = 2 and peer_timeout = 5. Cells ran in a '
-        'random order.'
+        'run with their default timers. Cells ran in a random order.'
     )
 
 

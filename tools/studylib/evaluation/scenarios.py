@@ -30,6 +30,8 @@ READ_LIMIT = 20.0
 """Timeout of a download, in seconds."""
 PARTITION_TIMEOUT = 5.0
 """Request timeout at a disconnected site, in seconds."""
+# Longer than the default peer_timeout, so that the agents notice the outage.
+_PARTITION_SECONDS = 15
 _IMAGE_MIB = 8
 
 
@@ -212,7 +214,7 @@ def partition(cloud, cell, wan):
         cloud.user(CORE).set(kept, 'note', CORE)
         cloud.user(CORE).create(name=mark)
         # The partition lasts equally long for backends that respond at once.
-        time.sleep(max(0.0, PARTITION_TIMEOUT - _since(began)))
+        time.sleep(max(0.0, _PARTITION_SECONDS - _since(began)))
         cloud.heal()
         began = time.monotonic()
         processes.wait_for(agree, 'the sites agree after the heal', 300)
