@@ -22,8 +22,8 @@ from tests.support.labs import wait
 ETC = Path(__file__).resolve().parents[2] / 'etc'
 DASHBOARD = json.loads((ETC / 'grafana/glance-geo.json').read_text())
 GRAFANA = os.environ.get('GLANCE_GEO_TEST_GRAFANA')
-# This lab has no IPFS, one node per site, no budgets and no attackers, and it
-# is too young to have scrubbed.
+# This lab has no IPFS, one node per site, no budgets, no attackers and no
+# third site that could relay, and it is too young to have scrubbed.
 _NOT_HERE = (
     'ipfs_',
     'mass_deletion',
@@ -34,6 +34,7 @@ _NOT_HERE = (
     'scrub_',
     'tombstones_blocked',
     'peer_estimated',
+    'peer_relayed',
     'peer_throughput',
 )
 
