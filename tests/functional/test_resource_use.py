@@ -4,6 +4,7 @@
 Run the tests with ``-s`` to see the measurements.
 """
 
+import contextlib
 import dataclasses
 import os
 import random
@@ -64,17 +65,20 @@ INSPECTOR_GARBAGE_MIB = MEASURED_CYCLES * IMAGES_PER_CYCLE
 
 def measure(lab):
     """Return the ``Usage`` of each service, by ``site/role``."""
-    pids = {}
+    samples = {}
     for pid, service in processes.running(lab.directory).items():
-        if service.endswith(('/agent', '/glance-api')):
-            pids.setdefault(service, []).append(pid)
+        # An agent's encoder can exit at any time.
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            sample = (
+                processes.memory(pid, 'VmRSS') // MIB,
+                len(os.listdir(f'/proc/{pid}/task')),
+                len(os.listdir(f'/proc/{pid}/fd')),
+            )
+            samples.setdefault(service, []).append(sample)
     return {
-        service: Usage(
-            sum(processes.memory(pid, 'VmRSS') for pid in group) // MIB,
-            sum(len(os.listdir(f'/proc/{pid}/task')) for pid in group),
-            sum(len(os.listdir(f'/proc/{pid}/fd')) for pid in group),
-        )
-        for service, group in sorted(pids.items())
+        service: Usage(*map(sum, zip(*group, strict=True)))
+        for service, group in sorted(samples.items())
+        if service.endswith(('/agent', '/glance-api'))
     }
 
 

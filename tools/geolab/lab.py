@@ -422,7 +422,8 @@ class Lab:
         """Send a signal, such as SIGSTOP, to the processes of a role."""
         for pid, found in processes.running(self.directory).items():
             if found == f'{name}/{role}':
-                os.kill(pid, number)
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, number)
 
     def start(self, name, role):
         """Start a site's process again."""

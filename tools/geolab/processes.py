@@ -6,6 +6,7 @@ processes by this variable, so none is missed even if the lab itself was killed
 just after starting one.
 """
 
+import contextlib
 import os
 import select
 import shutil
@@ -150,22 +151,27 @@ def running(directory):
 
 def cpu_seconds(directory, role):
     """Return the CPU seconds that the live processes with a role, such as
-    ``agent``, have used at all sites.
+    ``agent``, have used at all sites. Their finished children count too,
+    because an agent's encoder exits after each image.
     """
     ticks = 0
     for pid, full_role in running(directory).items():
         if full_role.endswith(f'/{role}'):
-            stat = Path(f'/proc/{pid}/stat').read_text()
-            user, system = stat.rpartition(')')[2].split()[11:13]
-            ticks += int(user) + int(system)
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                stat = Path(f'/proc/{pid}/stat').read_text()
+                ticks += sum(map(int, stat.rpartition(')')[2].split()[11:15]))
     return ticks / os.sysconf('SC_CLK_TCK')
 
 
 def memory(pid, name):
-    """Return a process's current (``VmRSS``) or peak (``VmHWM``) bytes."""
-    lines = Path(f'/proc/{pid}/status').read_text().splitlines()
-    (line,) = (entry for entry in lines if entry.startswith(f'{name}:'))
-    return 1024 * int(line.split()[1])
+    """Return a process's current (``VmRSS``) or peak (``VmHWM``) bytes.
+
+    :raises FileNotFoundError, ProcessLookupError: the process has exited
+    """
+    for line in Path(f'/proc/{pid}/status').read_text().splitlines():
+        if line.startswith(f'{name}:'):
+            return 1024 * int(line.split()[1])
+    raise ProcessLookupError(f'process {pid} has no {name}')
 
 
 def end(directory, role=None, number=signal.SIGTERM, grace=10.0):
