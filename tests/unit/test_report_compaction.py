@@ -191,15 +191,18 @@ def reported(node, numbers):
     return found
 
 
-# A low threshold causes many splits. The disk fills up at every step-th write.
+# A low split threshold causes many splits. With a merge threshold above it,
+# every round also merges the pages. The disk fills up at every step-th write.
 @pytest.mark.parametrize('restarts', variants((False, True), (True,)))
 @pytest.mark.parametrize(
-    'threshold, step', variants([(8, 3), (8, 1), (1, 7)], [(8, 3)])
+    'split, merge, step',
+    variants([(8, 128, 3), (8, 128, 1), (1, 0, 7)], [(8, 128, 3)]),
 )
 def test_p9_full_disk_at_any_write_loses_no_replica_report(
-    monkeypatch, restarts, threshold, step
+    monkeypatch, restarts, split, merge, step
 ):
-    monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', threshold)
+    monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', split)
+    monkeypatch.setattr(report_compaction, 'MERGE_THRESHOLD', merge)
     numbers = {*range(40)}
     for writes_left in itertools.count(0, step):
         backend = FillingBackend()
