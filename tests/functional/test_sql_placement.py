@@ -10,6 +10,7 @@ import webob.exc
 from glance.api import policy
 from glance.context import RequestContext
 from glance.db import ImageRepo
+from glance.domain import ImageFactory
 from oslo_config import cfg
 
 from glance_geo.core import errors
@@ -230,6 +231,55 @@ def test_p1_a_slow_request_undoes_no_other_change(api, paris, slow):
     assert [location['url'] for location in image.locations] == ['geo://a']
     assert {'old', 'new'} & image.extra_properties.keys() == {'new'}
     assert image.tags == {'new'}
+
+
+@pytest.mark.parametrize(
+    'own, after',
+    [
+        ([], 'image_create'),
+        (['own'], 'image_create'),
+        (['own'], 'image_tag_get_all'),
+        (['own', 'other'], 'image_tag_get_all'),
+    ],
+    ids=str,
+)
+def test_p1_a_slow_creation_keeps_the_tag_of_another_request(
+    api, paris, own, after
+):
+    """Glance stores a new image first, and its tags in a later call."""
+    repository = ImageRepo(ADMIN, paris)
+    image = ImageFactory().new_image(owner='t', tags=own)
+    call = getattr(api, after)
+
+    def call_then_tag(*arguments, **options):
+        setattr(api, after, call)
+        result = call(*arguments, **options)
+        api.image_tag_create(ADMIN, image.image_id, 'other')
+        return result
+
+    setattr(api, after, call_then_tag)
+    repository.add(image)
+    # Glance cannot remove a tag that is stored twice.
+    stored = api.image_tag_get_all(ADMIN, image.image_id)
+    assert sorted(stored) == sorted({*own, 'other'})
+
+
+def test_a_tag_that_two_requests_add_can_be_removed(api, paris):
+    repository = ImageRepo(ADMIN, paris)
+    image = repository.get(new_image(paris))
+    image.tags.add('new')
+
+    def read_before_the_other_request(context, image_id):
+        api.image_tag_set_all(context, image_id, ['new'])
+        return []
+
+    with mock.patch.object(
+        api, 'image_tag_get_all', read_before_the_other_request
+    ):
+        repository.save(image)
+    image.tags.remove('new')
+    repository.save(image)
+    assert not repository.get(image.image_id).tags
 
 
 def test_a_reserved_property_of_another_release_is_hidden(api, paris, records):

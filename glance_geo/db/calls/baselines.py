@@ -295,6 +295,17 @@ def remember_save(baseline: ImageBaseline | None) -> None:
     _just_saved.set(baseline)
 
 
+def remember_creation(image_id: str) -> None:
+    """Remember that a just-created image has no tags.
+
+    Glance stores the tags in its next call, which must keep the tags that
+    other requests have added in between.
+    """
+    baseline = ImageBaseline(image_id)
+    baseline.tags = set()
+    remember_save(baseline)
+
+
 def _take(variable: contextvars.ContextVar, image_id: str) -> ImageBaseline:
     baseline = variable.get()
     variable.set(None)

@@ -134,9 +134,7 @@ class ImageCalls(DataAPICalls):
                 f'Image ID {values["id"]} already exists!'
             ) from error
         image = self._access.to_row(context, record)
-        baseline = baselines.ImageBaseline(record.id)
-        baseline.tags = set()
-        baselines.remember_save(baseline)
+        baselines.remember_creation(record.id)
         return db_utils.mutate_image_dict_to_v1(image) if v1_mode else image
 
     def image_update(

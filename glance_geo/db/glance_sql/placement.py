@@ -10,12 +10,10 @@ As on the other backends, a save writes only what its request has changed
 request that waited for the database would undo an upload at another site.
 """
 
-import contextlib
 import dataclasses
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from typing import Any
 
-from glance.common import exception
 from glance.db import utils as db_utils
 
 from glance_geo.core import errors
@@ -67,6 +65,24 @@ class _AllExcept:
 
     def __contains__(self, name: object) -> bool:
         return name not in self.names
+
+
+@dataclasses.dataclass(frozen=True)
+class _TagChanges:
+    """Makes Glance's ``image_tag_set_all`` change only some tags.
+
+    In one transaction, that function adds the tags that its argument yields,
+    and removes the stored tags that its argument does not contain.
+    """
+
+    added: Iterable[str]
+    removed: Container[str]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.added)
+
+    def __contains__(self, tag: object) -> bool:
+        return tag not in self.removed
 
 
 class PlacementAPI:
@@ -125,11 +141,11 @@ class PlacementAPI:
             for _, name, data in property_fields(fields, self._site)
             if not extra_fields.is_reserved(name)
         } | _derived_properties(fields)
-        return _for_users(
-            self._api.image_create(
-                context, {**values, 'properties': properties}, v1_mode=v1_mode
-            )
+        image = self._api.image_create(
+            context, {**values, 'properties': properties}, v1_mode=v1_mode
         )
+        baselines.remember_creation(image['id'])
+        return _for_users(image)
 
     def image_update(
         self,
@@ -222,25 +238,19 @@ class PlacementAPI:
         baseline, tags = baselines.pop_last_save(image_id), list(tags)
         if baseline.tags == set(tags):
             return
-        stored = self._api.image_tag_get_all(context, image_id)
-        merged = baseline.merged_tags(tags, stored)
         if self._rules().depends_on_tags:
             _, current = self._read(context, image_id)
+            merged = baseline.merged_tags(tags, image_fields.tags(current))
             changes = image_fields.tag_changes(current, merged, 0)
             if derived := self._derive(context, image_id, current, changes):
                 self._api.image_update(
                     context, image_id, {'properties': derived}
                 )
-        if baseline.tags is None:
-            self._api.image_tag_set_all(context, image_id, tags)
-            return
-        # One call per tag leaves the tags of concurrent requests alone.
-        for tag in dict.fromkeys(merged):
-            if tag not in stored:
-                self._api.image_tag_create(context, image_id, tag)
-        for tag in {*stored} - {*merged}:
-            with contextlib.suppress(exception.NotFound):
-                self._api.image_tag_delete(context, image_id, tag)
+        to_save = tags
+        if (read := baseline.tags) is not None:
+            added = [tag for tag in tags if tag not in read]
+            to_save = _TagChanges(added, read - {*tags})
+        self._api.image_tag_set_all(context, image_id, to_save)
         baseline.tags = set(tags)
 
     # -- conversion to record fields --------------------------------------
