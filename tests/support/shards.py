@@ -29,13 +29,13 @@ class Shard(NamedTuple):
 SHARDS = (
     Shard(
         'model',
-        30,
+        35,
         'the whole product under random operations and faults',
         ('model/',),
     ),
     Shard(
         'metadata',
-        20,
+        40,
         'histories, property tests and unit tests with new seeds',
         ('unit/', 'property/', 'histories/'),
     ),
@@ -50,7 +50,7 @@ SHARDS = (
     ),
     Shard(
         'backends',
-        35,
+        40,
         "Glance's own suites and real sites, on every backend",
         ('conformance/', 'glance/', 'functional/'),
     ),
