@@ -180,6 +180,9 @@ def test_p7_malformed_requests_do_no_harm(byzantine, share, rng):
     ):
         status, body = nantes.post(paris, path, mutations.packed(make()))
         assert status < 500, (path, description, body)
+        # A mutated version vector can be a valid claim of a rollback, which
+        # pauses writes (see the threat model). The pause must end by itself.
+        byzantine.wait_for(lambda: not paris.records.replication.stale_reason)
     assert {r.client for r in paris.status().rejected_requests} == {'nantes'}
     assert_healthy_after_a_restart(byzantine)
 
