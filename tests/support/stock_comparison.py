@@ -21,11 +21,14 @@ TIMES = [datetime.datetime(2026, 1, day) for day in (1, 2, 3)]
 def stock():
     db_options.set_defaults(cfg.CONF)
     cfg.CONF.set_override('connection', 'sqlite://', group='database')
+    # A new connection would find an empty database.
+    cfg.CONF.set_override('connection_recycle_time', -1, group='database')
     stock_api.clear_db_env()
     models.BASE.metadata.create_all(stock_api.get_engine())
     yield stock_api
     stock_api.clear_db_env()
     cfg.CONF.clear_override('connection', group='database')
+    cfg.CONF.clear_override('connection_recycle_time', group='database')
 
 
 def clear(stock):
