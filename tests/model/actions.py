@@ -332,13 +332,20 @@ class Actions:
     @action(2)
     def back_up(self, node, _, rng):
         directory = node.directory / 'backup'
-        stored = [i for i in self._ledger if i.data and node.has(i.id)]
+        # A disconnected site can have a second upload instead of the first.
+        stored = {
+            image: upload
+            for image in self._ledger
+            if image.data and node.has(image.id)
+            for upload in self._ledger.uploads_to(image)
+            if shown_at(node, image).get('hash') in upload.hashes
+        }
         result = node.attempt('backup', 'create', directory)
         if not result.output:
             return
         self._backups[node] = [
-            image
-            for image in stored
+            (image, upload)
+            for image, upload in stored.items()
             if image.must_be_stored
             and not (image.deleted_by or self._ledger.has_thief)
             and image.id not in result.output['not_covered']
@@ -415,9 +422,9 @@ class Actions:
         if node in self._backups:
             words = ['--no-metadata'] if shares_metadata else []
             node.run('backup', 'restore', node.directory / 'backup', *words)
-            for image in self._backups[node]:
+            for image, upload in self._backups[node]:
                 self._require(
-                    image.deleted_by or image.is_stored_at([node]),
+                    image.deleted_by or upload.is_stored_at([node]),
                     'a backup restores the images that it covers',
                     image,
                 )

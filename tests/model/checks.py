@@ -89,8 +89,7 @@ class Checks:
             )
 
     def _uploads_to(self, image):
-        uploads = image, *self._ledger.second_uploads
-        return [upload.data for upload in uploads if upload.id == image.id]
+        return [upload.data for upload in self._ledger.uploads_to(image)]
 
     def _is_deleted_by_thief(self, image):
         return self._ledger.stolen and any(

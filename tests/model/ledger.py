@@ -182,6 +182,10 @@ class Ledger:
         self.images[image.label] = image
         return image
 
+    def uploads_to(self, image):
+        """Return an image and the second uploads to it."""
+        return [u for u in (image, *self.second_uploads) if u.id == image.id]
+
     def record_lost_metadata(self, victim, survivors):
         """Note the writes that only a node has, before it loses them."""
         for image in (*self, *self.second_uploads):
