@@ -295,6 +295,15 @@ def _check_links(status: AgentStatus) -> Iterator[HealthFinding]:
         yield HealthFinding(
             Level.WARNING, f'sites not contacted yet: {", ".join(uncontacted)}'
         )
+    # An untrusted site has no link that could fail, but tombstones still wait
+    # for it. An agent without a certificate has no links by design.
+    if status.untrusted_sites and status.certificate:
+        yield HealthFinding(
+            Level.WARNING,
+            f'this site does not trust {_name_sites(status.untrusted_sites)}: '
+            'list each site in [glance_geo] peers at a core site, or retire '
+            'it (see "glance-geo site list")',
+        )
 
 
 def _check_transfers(status: AgentStatus) -> Iterator[HealthFinding]:

@@ -474,6 +474,8 @@ class AgentStatus:
     :ivar sites: names of all known sites, including retired ones
     :ivar leaving: the sites that are being drained
     :ivar trusted_sites: site -> a site that vouches for it
+    :ivar untrusted_sites: the sites that have a record, but are neither
+        trusted nor retired
     :ivar stale_reason: why this site rejects metadata writes
     :ivar write_errors: store -> why the last test write to it failed
     :ivar vector: this site's version vector
@@ -505,6 +507,7 @@ class AgentStatus:
     roles: Mapping[str, str] = field(default_factory=dict)
     releases: Mapping[str, str] = field(default_factory=dict)
     trusted_sites: Mapping[str, str] = field(default_factory=dict)
+    untrusted_sites: Sequence[str] = ()
     peers: Sequence[PeerStatus] = ()
     stalled_writes: StalledWrites = StalledWrites()
 

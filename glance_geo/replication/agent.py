@@ -517,6 +517,7 @@ class Agent:
             rejected_requests=self.peer_server.rejections.state(),
             sites=contacts.peers.sites(),
             trusted_sites=dict(contacts.admission.sites()),
+            untrusted_sites=contacts.admission.untrusted,
             peers=[peer.status() for _, peer in sorted(self.syncs.items())],
             stalled_writes=sync.backlog.status(),
             write_errors=self._write_probe.failures(),

@@ -53,6 +53,23 @@ def wait_until_ok(cloud):
     )
 
 
+@pytest.mark.parametrize('repair', ['list', 'retire'])
+def test_a_site_that_was_only_removed_from_the_peers(cloud, repair):
+    paris, rennes, nantes = cloud
+    cloud.sync()
+    for node in paris, rennes:
+        node.restart(peers=f'paris@{paris.address},rennes@{rennes.address}')
+    cloud.sleep(DETECTION_SECONDS)
+    for node in paris, rennes:
+        assert 'does not trust site nantes' in check(node)
+    if repair == 'list':
+        paris.restart(peers=cloud.peers_option())
+    else:
+        cloud.remove(nantes)
+        paris.run('site', 'retire', 'nantes', '--force')
+    wait_until_ok(cloud)
+
+
 @pytest.mark.parametrize('policy', [{}, {'geo_policy': 'local'}])
 def test_an_image_that_was_lost_with_its_site(cloud, policy):
     paris, rennes, nantes = cloud

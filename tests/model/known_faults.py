@@ -88,6 +88,16 @@ FIXED_FAULTS = {
     'the last writes of a lost core site were rejected': short(
         ON_DEMAND, 'create rennes', 'lose_site_behind_edge rennes'
     ),
+    '"check" ignored a site whose retirement was lost': History(
+        1825488338,
+        'rennes nantes paris/a paris/b',
+        'nantes',
+        [
+            Step(26, 'create', 'paris/a', pause=0.01),
+            Step(37, 'lose_site_behind_edge', 'paris/b', 26, 0.1),
+            Step(39, 'replace_disk', 'rennes'),
+        ],
+    ),
     'an edit lost against a protection without a conflict': short(
         THREE_REPLICAS,
         'create rennes',

@@ -286,6 +286,8 @@ class Admission:
     :ivar addresses: the advertised address of each trusted site
     :ivar nodes: the nodes of each site, with their advertised addresses
     :ivar retired: the names of the retired sites
+    :ivar untrusted: the sites that have a record, but are neither trusted nor
+        retired
     """
 
     def __init__(
@@ -300,6 +302,7 @@ class Admission:
         self.addresses: Mapping[str, Address] = {}
         self.nodes: Mapping[str, Nodes] = {}
         self.retired: Collection[str] = ()
+        self.untrusted: Sequence[str] = ()
         self._revoked: dict[str, int] = {}
         self._store = records
         self._records = cached or records
@@ -455,6 +458,9 @@ class Admission:
             record.id: membership.nodes_of(record, record.id)
             for record in site_records
         }
+        self.untrusted = sorted(
+            self.nodes.keys() - {*self._trusted, *self.retired}
+        )
         advertised = {record.id: address_of(record) for record in site_records}
         self.addresses = {
             **reached,
