@@ -296,8 +296,8 @@ def _check_links(status: AgentStatus) -> Iterator[HealthFinding]:
             Level.WARNING, f'sites not contacted yet: {", ".join(uncontacted)}'
         )
     # An untrusted site has no link that could fail, but tombstones still wait
-    # for it. An agent without a certificate has no links by design.
-    if status.untrusted_sites and status.certificate:
+    # for it.
+    if status.untrusted_sites:
         yield HealthFinding(
             Level.WARNING,
             f'this site does not trust {_name_sites(status.untrusted_sites)}: '
