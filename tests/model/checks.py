@@ -380,6 +380,10 @@ class Checks:
                 except RequestFailed as error:
                     if error.status != 403:
                         yield f'{id}: {error}'
+                    continue
+                for image in self._ledger:
+                    if image.id == id and image.data is None:
+                        image.record_upload(core, b'late')
 
     def _blocked_stores(self):
         for node in self._cloud:
