@@ -79,7 +79,7 @@ def test_p9_placement_respects_zones_and_free_space(cloud):
     )
     assert holders(cloud, image) == [paris, nantes]
     reason = shown(paris, image)['nantes']['reason']
-    assert '2 more not placed: no other eligible site' in reason
+    assert '2 more not placed: no eligible site is left' in reason
 
 
 def test_p9_another_site_is_chosen_if_the_image_does_not_fit(
@@ -180,6 +180,27 @@ def test_p9_under_replication_is_visible_at_every_site(make_cloud):
     assert '1 of 2 replicas, since' in paris.attempt('check').text
     assert metrics(paris)['glance_geo_under_replicated_overdue_images'] == 1
     assert metrics(paris)['glance_geo_unavailable_images'] == 0
+
+
+def test_p9_a_clock_that_was_ahead_suppresses_no_warning(make_cloud):
+    cloud = make_cloud('paris', 'rennes')
+    paris, rennes = cloud
+    rennes.run('transfer', 'pause')
+    paris.images.create(DATA, geo_policy='everywhere')
+    image = rennes.images.create(DATA[::-1])
+    cloud.sleep(20)
+    paris.stop()
+    rennes.clock_error = 31 * 86_400
+    rennes.images.update(image, geo_policy='replicas', geo_replicas='3')
+    rennes.run('transfer', 'resume')
+    cloud.sleep(180)
+    status = rennes.status()
+    assert not (status.under_replicated.overdue or status.pulls_failing)
+    rennes.clock_error = 3600  # an hour later, with a correct clock
+    cloud.sleep(20)
+    status = rennes.status()
+    assert (status.under_replicated.overdue, status.pulls_failing) == (1, 1)
+    assert 'no eligible site is left' in rennes.attempt('check').text
 
 
 def test_sites_report_free_space_in_steps(make_cloud):

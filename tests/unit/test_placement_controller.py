@@ -273,7 +273,10 @@ def other_zone(world):
     return placer, image
 
 
-def test_p8_stalled_site_stays_excluded_after_a_restart(world, other_zone):
+@pytest.mark.parametrize('days', [8, -31], ids=['expiry', 'clock correction'])
+def test_p8_stalled_site_stays_excluded_after_a_restart(
+    world, other_zone, days
+):
     placer, image = other_zone
     assert not placer.follow(DAY - MINUTE)
     assert placer.follow(5 * MINUTE) == 1
@@ -282,7 +285,7 @@ def test_p8_stalled_site_stays_excluded_after_a_restart(world, other_zone):
     world.report_complete(image, replacement)
     restarted = world.decider('paris')
     assert not restarted.follow(30 * MINUTE)
-    restarted.clock.skew += 8 * DAY
+    restarted.clock.skew += days * DAY
     assert restarted.follow(11 * MINUTE) == 1
     assert 'lyon' in world.chosen(image).sites
     assert not world.log.local_state.get('stalled_sites')

@@ -359,16 +359,18 @@ class Planner:
             image.keep_in_place,
         ).choose(replicas)
         shortfall = replicas - len(selected)
+        # Name both causes, because the stored explanation is not rewritten
+        # when one cause replaces the other.
+        unplaced = (
+            'not placed: no eligible site is left, or none has space for '
+        )
         if not selected:
-            reason += ': not placed, because no eligible site has space for '
-            return Plan((), f'{reason}{units.size(size)}', shortfall, size)
+            reason += f': {unplaced}{units.size(size)}'
+            return Plan((), reason, shortfall, size)
         rtt_ms = 1000 * step_to_seconds(region.farthest(selected))
         reason += f': the farthest site is {rtt_ms:.3g} ms from a replica'
         if shortfall:
-            reason += (
-                f'; {shortfall} more not placed: no other eligible site has '
-                f'space for {units.size(size)}'
-            )
+            reason += f'; {shortfall} more {unplaced}{units.size(size)}'
         sites = tuple(sorted(region.names[site] for site in selected))
         return Plan(sites, reason, shortfall, size, len(sites))
 

@@ -220,10 +220,12 @@ class _ExclusionList:
             self._local_state.get(_STALLED_SITES_KEY),
             self._clock.time_us(),
         )
+        # An expiry that is much too far ahead came from a wrong clock.
+        latest = now + 2 * _STALLED_SECONDS * 1_000_000
         self.stalled_sites = current = {
             site: until
             for site, until in stored.items()
-            if site in members and until > now
+            if site in members and now < until <= latest
         }
         if current != stored:
             self._local_state.change(_STALLED_SITES_KEY, lambda _: current)

@@ -281,9 +281,13 @@ class ReplicaHealthMonitor:
         100.
         """
         shortfalls = self._shortfalls()
-        before = self._clock.time_us() - _OVERDUE_SECONDS * 1_000_000
+        now = self._clock.time_us()
+        # A time in the future came from a wrong clock, and must not suppress
+        # the warning.
         overdue = [
-            each for each in shortfalls.values() if each.since <= before
+            each
+            for each in shortfalls.values()
+            if abs(now - each.since) >= _OVERDUE_SECONDS * 1_000_000
         ]
         oldest = sorted(
             shortfalls, key=lambda image: (shortfalls[image].since, image)

@@ -116,11 +116,14 @@ class LocalProgress:
                 pulls.append(status)
         states = collections.Counter(status.state for status in pulls)
         states[ReplicaState.WAITING] += untried
-        before = self._clock.time_us() - _LONG_SECONDS * 1_000_000
+        now = self._clock.time_us()
         return PullSummary(
             {str(state): states[state] for state in PULL_STATES},
+            # A time in the future came from a wrong clock, and must not
+            # suppress the warning.
             sum(
-                status.state is ReplicaState.FAILED and status.since < before
+                status.state is ReplicaState.FAILED
+                and abs(now - status.since) > _LONG_SECONDS * 1_000_000
                 for status in pulls
             ),
             self._count_late(),
