@@ -412,7 +412,22 @@ class Checks:
         for node in self._cloud:
             result = node.attempt('check')
             if result.status:
+                self._lower_replica_counts(node)
                 yield f'{node}: {result.output["summary"]}'
+
+    def _lower_replica_counts(self, node):
+        """Answer the warning about images that need more sites than exist."""
+        warnings = node.status().under_replicated.oldest
+        for id, image in self._uploads():
+            record = self._core.records.get('image', id)
+            zone = read_image_info(record).properties.get('geo_zones')
+            count = sum(
+                zone in (None, self._ledger.zones[site])
+                for site in {each.site for each in self._cloud}
+            )
+            if id in warnings and 0 < count < warnings[id].required_replicas:
+                image.requested.add(('geo_replicas', str(count)))
+                self._core.images.update(id, geo_replicas=str(count))
 
     def _activity(self):
         before = self._core.records.replication.vector()
