@@ -285,6 +285,8 @@ class Checks:
             if not (image.is_in_trash and image.is_intact):
                 continue
             result = self._core.attempt('trash', 'restore', image.id)
+            if result.status and image.may_lack_shards(self._cloud):
+                continue
             if self._require(
                 image.id in listed and not result.status,
                 'rule 1: a deleted image can be restored',

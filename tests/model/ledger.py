@@ -52,6 +52,7 @@ class Image:
     :ivar is_in_trash: the image is deleted, and must be restorable
     :ivar is_destroyed: a fault has destroyed all replicas of some data
     :ivar is_uncertain: a fault or a revert has undone some of its writes
+    :ivar disk_faults: the number of faults that may have destroyed a replica
     """
 
     id: str
@@ -73,6 +74,7 @@ class Image:
     is_in_trash: bool = False
     is_destroyed: bool = False
     is_uncertain: bool = False
+    disk_faults: int = 0
 
     def __post_init__(self):
         # A restored image uses the data of the deleted one, under the old ID.
@@ -128,6 +130,18 @@ class Image:
         for node in nodes:
             missing = missing and self._view(node).missing(missing)
         return not missing
+
+    def may_lack_shards(self, nodes):
+        """Return True if a spread image has had more faults than it tolerates.
+
+        All chunks of a small image can survive that by chance, but the replica
+        reports cannot prove it.
+        """
+        return (
+            ('geo_policy', 'spread') in self.requested
+            and self.disk_faults > 1
+            and not any(self.is_stored_at([node]) for node in nodes)
+        )
 
 
 class Ledger:
@@ -201,6 +215,7 @@ class Ledger:
         """Note the images that a fault has destroyed."""
         for image in (*self, *self.second_uploads):
             image.is_destroyed |= not image.is_stored_at(survivors)
+            image.disk_faults += 1
 
     def record_theft(self, site):
         """Give up a site's disks, and all that a revert will undo."""
