@@ -117,6 +117,18 @@ def test_p1_a_chunk_disk_that_disappears_takes_no_uploads(make_cloud):
     assert node.images.download(image) == DATA
 
 
+def test_p8_an_unmounted_disk_is_not_taken_for_damage(make_cloud):
+    (node,) = cloud = make_cloud('paris')
+    image = node.images.create(DATA)
+    assert node.images.download(image) == DATA
+    with unmounted(node.data / 'chunks'):
+        with pytest.raises(RequestFailed):
+            node.images.download(image)
+        cloud.sleep(_DETECTION_SECONDS)
+    assert node.images.download(image) == DATA
+    cloud.wait_for(lambda: node.status().health == 'ready')
+
+
 def test_p1_only_the_accepted_store_is_used(make_cloud):
     (node,) = make_cloud('paris')
     assert 'is running' in node.attempt('store', 'accept').messages

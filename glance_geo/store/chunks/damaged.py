@@ -13,6 +13,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from glance_geo.store.chunks import packs
+from glance_geo.store.chunks.directory import StoreDirectory
 from glance_geo.store.chunks.index import ChunkIndex
 from glance_geo.store.chunks.packs import ChunkLocation
 
@@ -22,10 +23,14 @@ _PACKS_PER_QUERY = _NAMES_PER_QUERY = 500
 class DamagedChunks:
     """The index table of chunks that were quarantined because they are
     unreadable.
+
+    The methods that quarantine raise ``StoreUnusable`` while the store's disk
+    is not mounted.
     """
 
-    def __init__(self, index: ChunkIndex):
+    def __init__(self, index: ChunkIndex, directory: StoreDirectory):
         self._index = index
+        self._directory = directory
 
     def quarantine(
         self, name: bytes, location: ChunkLocation, reason: str
@@ -118,6 +123,8 @@ class DamagedChunks:
         arguments: Sequence[Any],
         reason: str,
     ) -> int:
+        # Without the disk all packs seem lost, but the open index is writable.
+        self._directory.check_mounted()
         connection.execute(
             'INSERT OR IGNORE INTO damaged SELECT name, scope, pack, offset, '
             f'stored, raw, codec, ?, ? FROM chunks WHERE {condition}',

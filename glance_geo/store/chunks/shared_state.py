@@ -98,7 +98,7 @@ class StoreState:
             self.path / index,
             (lambda: None) if is_rebuilding else self.directory.check_no_packs,
         )
-        self.damaged = DamagedChunks(self.index)
+        self.damaged = DamagedChunks(self.index, self.directory)
         self.epochs = Epochs(self.index)
         self.refs = References(self.index, self.epochs)
         self.open_packs = OpenPacks(self.index)
