@@ -202,6 +202,11 @@ class Actions:
         ):
             second = Image(image.id, -self.label, image.origin)
             second.record_upload(node, data)
+            second.may_take_id = not any(
+                shown_at(other, image).get('hash') in image.hashes
+                for other in self._cloud
+                if other.role is Role.CORE
+            )
             self._ledger.second_uploads.append(second)
 
     @action(5, needs_image=True)
@@ -732,11 +737,13 @@ class Actions:
             node.suspend()
 
     @action(0.5)
-    def unmount_disk(self, node, _, rng):
-        """Unmount a running node's chunk disk, and mount it again."""
+    def unmount_disk(self, node, image, rng):
+        """Unmount a running node's chunk disk, read, and mount it again."""
         if _is_running(node):
             with unmounted(node.data / 'chunks'):
                 HealthCheck(self._cloud, self._ledger).check_writes(node)
+                if image:
+                    _download(node, image)
             HealthCheck(self._cloud, self._ledger).check_writes()
 
     @action(0.5)

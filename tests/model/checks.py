@@ -212,7 +212,14 @@ class Checks:
             image = first[second.id]
             if image.is_uncertain or image.deleted_by or second.is_uncertain:
                 continue
-            if ids.get(second.hashes[-1]) in (None, image.id):
+            id = ids.get(second.hashes[-1])
+            if (
+                id == image.id
+                and second.may_take_id
+                and (image.hashes[-1] in ids or image.is_destroyed)
+            ):
+                image.is_uncertain = True  # The first upload has a new ID.
+            elif id in (None, image.id):
                 yield second
 
     def _check_acknowledged_writes(self):

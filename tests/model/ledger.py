@@ -53,6 +53,8 @@ class Image:
     :ivar is_destroyed: a fault has destroyed all replicas of some data
     :ivar is_uncertain: a fault or a revert has undone some of its writes
     :ivar disk_faults: the number of faults that may have destroyed a replica
+    :ivar may_take_id: this second upload was made before any core site knew
+        the first
     """
 
     id: str
@@ -75,6 +77,7 @@ class Image:
     is_destroyed: bool = False
     is_uncertain: bool = False
     disk_faults: int = 0
+    may_take_id: bool = False
 
     def __post_init__(self):
         # A restored image uses the data of the deleted one, under the old ID.
