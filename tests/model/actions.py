@@ -13,6 +13,7 @@ import hashlib
 
 from geolab import uploads
 
+from glance_geo.core.records.uploads import completed_at
 from glance_geo.core.roles import Role
 from glance_geo.core.topology import node_name
 from glance_geo.operations.adoption.cleanup import OldCopyDeleter
@@ -204,6 +205,7 @@ class Actions:
             second.record_upload(node, data)
             second.may_take_id = not any(
                 shown_at(other, image).get('hash') in image.hashes
+                and _uploaded_at(other, image) < _uploaded_at(node, image)
                 for other in self._cloud
                 if other.role is Role.CORE
             )
@@ -812,6 +814,10 @@ def _download(node, image):
     # The request never ends if the node is killed.
     with contextlib.suppress(RequestFailed, TimeoutError):
         return node.images.download(image.id)
+
+
+def _uploaded_at(node, image):
+    return completed_at(node.records.get('image', image.id))
 
 
 def _has_server(node):

@@ -54,7 +54,7 @@ class Image:
     :ivar is_uncertain: a fault or a revert has undone some of its writes
     :ivar disk_faults: the number of faults that may have destroyed a replica
     :ivar may_take_id: this second upload was made before any core site knew
-        the first
+        the first, or a wrong clock has given it the earlier timestamp
     """
 
     id: str
