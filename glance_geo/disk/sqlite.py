@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-from glance_geo.disk import ownership
+from glance_geo.disk import ownership, probe
 from glance_geo.disk.write_queue import WriteQueue
 
 BUSY_SECONDS = 60.0
@@ -210,6 +210,10 @@ def transaction(connection: sqlite3.Connection) -> Iterator[None]:
         raise
 
 
+class UnmountedError(sqlite3.OperationalError):
+    """The path of an open database now leads to another directory."""
+
+
 class InheritedConnectionError(sqlite3.OperationalError):
     """The process was forked while a SQLite database was open, so it cannot
     safely use that database.
@@ -314,6 +318,7 @@ class ConnectionPool:
     ):
         self._path = path
         self._connect = connect
+        self._directory: probe.FileIdentity | None = None
         self._closed = False
         self._single_use: set[sqlite3.Connection] = set()
         self._queue = WriteQueue(f'{path}-queue', _TURN_SECONDS)
@@ -381,6 +386,7 @@ class ConnectionPool:
         connection = pool.acquire()
         if connection is None:
             try:
+                self._check_mounted()
                 connection = self._connect()
             except BaseException:
                 pool.release(None, False)
@@ -389,6 +395,19 @@ class ConnectionPool:
             if not os.access(self._path, os.W_OK):
                 self._single_use.add(connection)
         return connection
+
+    def _check_mounted(self) -> None:
+        # A new connection would create an empty database on the mount point,
+        # and keep using it after the disk is back.
+        with suppress(OSError):  # SQLite reports the error
+            directory = probe.identity(Path(self._path).parent)
+            if self._directory not in (None, directory):
+                raise UnmountedError(
+                    f'the disk of {self._path} was unmounted or replaced '
+                    'while in use: mount the right disk, and restart '
+                    'glance-api and the agent'
+                )
+            self._directory = directory
 
     def release(self, connection: sqlite3.Connection) -> None:
         """Return a connection that was borrowed with ``acquire`` to the

@@ -3,11 +3,13 @@
 
 import contextlib
 import shutil
+import sqlite3
 import subprocess
 
 import pytest
 
 from glance_geo.core import health
+from glance_geo.disk import sqlite
 from glance_geo.replication.monitoring import write_probe
 from tests.cloud.images import RequestFailed
 from tests.model.disks import refuses_to_start, unmounted
@@ -127,6 +129,20 @@ def test_p8_an_unmounted_disk_is_not_taken_for_damage(make_cloud):
         cloud.sleep(_DETECTION_SECONDS)
     assert node.images.download(image) == DATA
     cloud.wait_for(lambda: node.status().health == 'ready')
+
+
+def test_p1_no_database_is_created_on_an_empty_mount_point(tmp_path):
+    path = tmp_path / 'disk' / 'database'
+    path.parent.mkdir()
+    pool = sqlite.ConnectionPool(path, lambda: sqlite.connect(path))
+    with contextlib.closing(pool), pool.lend() as first:
+        first.execute('CREATE TABLE t (n)')
+        with unmounted(path.parent):
+            with pytest.raises(sqlite3.Error, match='unmounted or replaced'):
+                pool.acquire()
+            assert not path.exists()
+        with pool.lend() as second:
+            assert second.execute('SELECT n FROM t').fetchall() == []
 
 
 def test_p1_only_the_accepted_store_is_used(make_cloud):

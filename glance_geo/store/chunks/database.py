@@ -90,7 +90,9 @@ class IndexDatabase:
             raise self._translate(error) from error
 
     def _translate(self, error: sqlite3.Error) -> errors.GeoError:
-        if isinstance(error, sqlite.InheritedConnectionError):
+        if isinstance(
+            error, sqlite.InheritedConnectionError | sqlite.UnmountedError
+        ):
             return errors.StoreUnusable(str(error))
         name = getattr(error, 'sqlite_errorname', '')
         if name in _FULL:
