@@ -524,6 +524,8 @@ class Actions:
 
     def _may_move(self, node, image):
         """Return True if an image is no reason for a site to stay."""
+        if image.is_destroyed and not image.deleted_by:
+            return False  # The operator must restore or delete it first.
         if not image.data or not image.chunks_at(self._site(node)):
             return True
         # An edge site is not trusted with an image that it has deleted.
