@@ -79,6 +79,25 @@ def test_p9_each_node_of_a_site_is_shown_with_its_live_status(cloud):
     assert '| paris/a ' in table and '| rennes ' in table
 
 
+@pytest.mark.parametrize('removed', [0, 1])
+@pytest.mark.parametrize('seconds', [60, 75])
+def test_p3_a_site_is_reached_after_it_shrinks_to_one_node(
+    make_cloud, removed, seconds
+):
+    cloud = make_cloud('paris/a', 'paris/b', 'rennes', 'nantes')
+    *nodes, rennes, _ = cloud
+    gone, kept = nodes[removed], nodes[1 - removed]
+    cloud.sleep(40)
+    # Rennes tries the nodes in turn, and learns of the removal from nantes.
+    cloud.cut(rennes, kept)
+    cloud.remove(gone)
+    cloud.sleep(seconds)
+    kept.run('node', 'remove', gone.name)
+    cloud.sleep(90)
+    cloud.heal()
+    cloud.wait_for(lambda: rennes.agent.peer_table.get('paris').reachable)
+
+
 def test_leadership_fails_over_to_another_node(cloud):
     a, b, rennes = cloud
     assert node_states(b) == {a.name: 'leader', b.name: 'running'}

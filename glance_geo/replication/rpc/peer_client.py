@@ -176,6 +176,7 @@ class PeerClient:
         self._transport = transport
         self._clock = clock
         self._directory = directory
+        self._failover_addresses: Sequence[Address] = ()
         self._rtt_samples: tuple[float, ...] = ()
         self._rate = SmoothedRate()
         self._failed_at = self._outage_began = -math.inf
@@ -501,7 +502,12 @@ class PeerClient:
         """Switch to the site's next node after a failure at an address."""
         if self.node is not None:
             return
-        others = self._directory.failover_addresses(self.site)
+        # A site that shrinks to one node lists none. Keep its last list, or
+        # the client could stay with the node that was removed.
+        others = self._failover_addresses = (
+            self._directory.failover_addresses(self.site)
+            or self._failover_addresses
+        )
         # Keep the configured address, which may differ from the advertised
         # ones.
         addresses = list(
