@@ -67,6 +67,21 @@ def test_p10_a_write_cannot_be_anonymous(cloud):
     assert cloud.values('paris', image)['name'] == 'debian'
 
 
+@pytest.mark.parametrize('step_us', [0, -1_000_000])
+def test_p10_changes_keep_their_order_if_the_clock_does_not_advance(
+    cloud, monkeypatch, step_us
+):
+    image = cloud.create('paris')
+    since = begin_theft(cloud)
+    for number in range(6):
+        now_us = since + 10_000_000 + number * step_us
+        monkeypatch.setattr(cloud['paris'], 'now_us', lambda at=now_us: at)
+        cloud.write(STOLEN, image, {'name': f'evil {number}'})
+        cloud.sync()
+    cloud.revert(since).run()
+    assert cloud.values('paris', image)['name'] == 'debian'
+
+
 def test_a_deletion_by_another_site_is_kept(cloud):
     image = cloud.create('paris')
     since = begin_theft(cloud)

@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """The undo log, in which a core site keeps the values that edge sites replace.
 
-The log is local to the site, and is ordered by the site's own clock.
+The log is local to the site, and is ordered by the site's own clock. The
+entries of one process keep their order even if that clock is set back.
 """
 
+import threading
 import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -47,12 +49,17 @@ class UndoLog(RecordUndoLog):
         self._observed = observed
         self._backend = backend
         self._local_state = local_state
+        self._lock = threading.Lock()
+        self._last_us = 0
 
     def append(
         self, site: str, key: str, change: SiteChange, now_us: int
     ) -> None:
         """Log a site's change to the record ``key``, before it is stored."""
-        id = f'{_position(site, now_us)}-{uuid.uuid4().hex[:8]}'
+        # In another order, a revert would restore the site's own values.
+        with self._lock:
+            self._last_us = max(now_us, self._last_us + 1)
+            id = f'{_position(site, self._last_us)}-{uuid.uuid4().hex[:8]}'
         document = {
             'key': key,
             'at': now_us,
@@ -85,7 +92,7 @@ class UndoLog(RecordUndoLog):
     def find(self, site: str, since_us: int) -> Mapping[str, Sequence[str]]:
         by_key: dict[str, list[str]] = {}
         for id in self._ids(_position(site, since_us), f'{site}/~'):
-            if entry := self.get(id):
+            if (entry := self.get(id)) and entry.at_us >= since_us:
                 by_key.setdefault(entry.key, []).append(id)
         return by_key
 
