@@ -198,7 +198,7 @@ class Images:
     def download(self, id, offset=0, length=None):
         """Return an image's data, or a range of it; None if it has none."""
         image = self._repo.get(id)
-        if image.status != 'active':
+        if image.status != 'active' or not image.locations:
             return None
         pieces, _ = self._api.store.get(
             self._parse(image.locations[0]), offset, length, self.context
