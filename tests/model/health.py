@@ -118,6 +118,8 @@ class HealthCheck:
         replication = node.records.replication
         if replication.stale_reason and not replication.is_resumed:
             return False
+        if node.site in retired_at(node):
+            return False
         # A full chunk store still accepts metadata writes.
         return None if node.api.program.conf.geo.geo_store_size_limit else True
 
