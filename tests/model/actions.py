@@ -222,7 +222,10 @@ class Actions:
     def place(self, node, image, rng):
         placement = dict.fromkeys(PLACEMENT) | self._placement(node, rng)
         if placement['geo_zones'] != image.zone:
-            image.zone = None
+            # A restored image shares its data with the deleted one.
+            for other in self._ledger:
+                if other.data_id == image.data_id:
+                    other.zone = None
         self._update(node, image, **placement)
 
     @action(3, needs_image=True)
