@@ -103,7 +103,8 @@ def _check_removal(
 
 
 def _remove_from_record(present: Any, node: str) -> dict[str, Any] | None:
-    site_info = SiteInfo.from_record(present)
+    # The zone that a core site has assigned must not enter the description.
+    site_info = SiteInfo.as_published(present)
     if node not in site_info.nodes:
         return None
     remaining = {

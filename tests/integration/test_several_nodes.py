@@ -185,8 +185,12 @@ def test_a_pause_applies_to_all_nodes_but_not_between_them(cloud):
     assert b.images.download(image) == DATA
 
 
-def test_a_node_that_will_not_return_is_removed(cloud):
+@pytest.mark.parametrize('edge', [[], ['paris']], ids=['core', 'edge'])
+def test_a_node_that_will_not_return_is_removed(make_cloud, edge):
+    cloud = make_cloud('paris/a', 'paris/b', 'rennes', edge=edge)
     a, b, rennes = cloud
+    rennes.run('site', 'set', 'paris', '--zone', 'west')
+    cloud.sleep(10)
     image = create_and_read(cloud, b, DATA)
     with pytest.raises(CommandFailed, match='is running'):
         a.run('node', 'remove', b.name)

@@ -113,6 +113,11 @@ class Actions:
     def _succeeds(self, node, *words):
         """Run a command, and return its result if it reports success."""
         result = node.attempt(*words, timeout=_COMMAND_SECONDS)
+        self._require(
+            f'cannot change site {node.site} at' not in result.messages,
+            "a command makes only valid changes to its site's record",
+            result,
+        )
         return None if result.status else result
 
     # -- users ------------------------------------------------------------
