@@ -156,10 +156,7 @@ class Placement:
         decision = self._decide(site, sites, self.selected_replicas)
         if decision.required and not decision.shard or not decision.allowed:
             return decision
-        request = self.requests.get(site)
-        if self._image_info.trashed and not (request and request.drained):
-            return decision
-        return prefetch.apply_request(decision, request)
+        return prefetch.apply_request(decision, self.requests.get(site))
 
     def denial(self, site: str) -> str | None:
         """Return why a site may not store the image's data, or None if it may.
@@ -269,10 +266,24 @@ class Placement:
 
     @functools.cached_property
     def requests(self) -> Mapping[str, PrefetchRequest]:
-        """The requests to prefetch the image, by site name."""
-        return (
+        """The requests to prefetch the image, by site name.
+
+        In the trash, only a drain moves data. Its request ends when the site
+        is retired, or the target would try forever to replace lost data.
+        """
+        requests = (
             prefetch_requests(self._record) if self._include_prefetch else {}
         )
+        return {
+            site: request
+            for site, request in requests.items()
+            if not self._image_info.trashed
+            or (request.drained and not self._is_retired(request.drained))
+        }
+
+    def _is_retired(self, site: str) -> bool:
+        state = next(self._records.advisory_states([f'site/{site}']), None)
+        return isinstance(state, Record) and not _members([state])
 
     @functools.cached_property
     def _record(self) -> Record | None:

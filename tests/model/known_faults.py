@@ -98,6 +98,16 @@ FIXED_FAULTS = {
             Step(39, 'replace_disk', 'rennes'),
         ],
     ),
+    'a site kept fetching a deleted image for a finished drain': History(
+        3407228508,
+        'paris rennes nantes/a nantes/b',
+        'rennes nantes',
+        [
+            Step(1, 'create', 'nantes/b', 0, 5),
+            Step(9, 'heal_and_leave', 'nantes/a', 2, 1),
+            Step(19, 'replace_disk', 'rennes', 1, 0.01),
+        ],
+    ),
     'an edit lost against a protection without a conflict': short(
         THREE_REPLICAS,
         'create rennes',
