@@ -8,6 +8,7 @@ from glance_geo.core.records import record, revert
 from glance_geo.core.records.record import REMOVED, ValueRemoval
 from glance_geo.core.roles import Role
 from glance_geo.db.api import DataAPI, NoAgent
+from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership, recovery
 from glance_geo.replication.placement import home
 from glance_geo.replication.rpc.messages import PlacementRequest
@@ -67,13 +68,17 @@ def test_p10_a_write_cannot_be_anonymous(cloud):
     assert cloud.values('paris', image)['name'] == 'debian'
 
 
+@pytest.mark.parametrize('restarts', [False, True])
 @pytest.mark.parametrize('step_us', [0, -1_000_000])
 def test_p10_changes_keep_their_order_if_the_clock_does_not_advance(
-    cloud, monkeypatch, step_us
+    cloud, monkeypatch, step_us, restarts
 ):
     image = cloud.create('paris')
     since = begin_theft(cloud)
     for number in range(6):
+        if restarts:
+            old = cloud['paris']
+            cloud['paris'] = RecordStore(old.backend, 'paris', keys=old.keys)
         now_us = since + 10_000_000 + number * step_us
         monkeypatch.setattr(cloud['paris'], 'now_us', lambda at=now_us: at)
         cloud.write(STOLEN, image, {'name': f'evil {number}'})

@@ -2,7 +2,7 @@
 """The undo log, in which a core site keeps the values that edge sites replace.
 
 The log is local to the site, and is ordered by the site's own clock. The
-entries of one process keep their order even if that clock is set back.
+entries of one node keep their order even if that clock is set back.
 """
 
 import threading
@@ -10,6 +10,7 @@ import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import MetadataBackend, Term
 from glance_geo.core.interfaces.records import ObservedClock, RecordUndoLog
 from glance_geo.core.records.observed_time import START_US
@@ -37,6 +38,10 @@ def _position(site: str, at_us: int) -> str:
     return f'{site}/{max(0, at_us):016x}'
 
 
+def _time_of(id: str) -> int:
+    return int(id.partition('/')[2].partition('-')[0], 16)
+
+
 class UndoLog(RecordUndoLog):
     """Stores each entry as a local document named ``undo/SITE/TIME-NONCE``."""
 
@@ -50,7 +55,7 @@ class UndoLog(RecordUndoLog):
         self._backend = backend
         self._local_state = local_state
         self._lock = threading.Lock()
-        self._last_us = 0
+        self._last_us: dict[str, int] = {}
 
     def append(
         self, site: str, key: str, change: SiteChange, now_us: int
@@ -58,8 +63,9 @@ class UndoLog(RecordUndoLog):
         """Log a site's change to the record ``key``, before it is stored."""
         # In another order, a revert would restore the site's own values.
         with self._lock:
-            self._last_us = max(now_us, self._last_us + 1)
-            id = f'{_position(site, self._last_us)}-{uuid.uuid4().hex[:8]}'
+            last_us = self._last_us.get(site) or self._stored_end(site, now_us)
+            next_us = self._last_us[site] = max(now_us, last_us + 1)
+        id = f'{_position(site, next_us)}-{uuid.uuid4().hex[:8]}'
         document = {
             'key': key,
             'at': now_us,
@@ -75,6 +81,15 @@ class UndoLog(RecordUndoLog):
             lambda present: document,
             (Term(_INDEX, id.encode()),),
         )
+
+    def _stored_end(self, site: str, now_us: int) -> int:
+        """Return the time in the last ID from ``now_us`` onwards, or 0."""
+        try:
+            ids = self._ids(_position(site, now_us), f'{site}/~')
+            return max(map(_time_of, ids), default=0)
+        except errors.BackendUnavailable:
+            # A partitioned Riak cluster accepts writes but no index queries.
+            return 0
 
     def terms(self, key: str) -> tuple[Term, ...]:
         """Return the index terms of a backend key, if it is a log entry."""
