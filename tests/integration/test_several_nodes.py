@@ -98,6 +98,19 @@ def test_p3_a_site_is_reached_after_it_shrinks_to_one_node(
     cloud.wait_for(lambda: rennes.agent.peer_table.get('paris').reachable)
 
 
+def test_p3_a_site_is_reached_after_another_takes_one_of_its_addresses(
+    make_cloud,
+):
+    cloud = make_cloud('paris/a', 'paris/b', 'rennes', 'nantes')
+    gone, _, rennes, nantes = cloud
+    cloud.sleep(40)
+    servers = cloud.environment.network.servers
+    cloud.remove(gone)
+    servers[gone.address] = servers[nantes.address]
+    rennes.restart(peers=f'paris@{gone.address}')
+    cloud.wait_for(lambda: rennes.agent.peer_table.get('paris').reachable)
+
+
 def test_leadership_fails_over_to_another_node(cloud):
     a, b, rennes = cloud
     assert node_states(b) == {a.name: 'leader', b.name: 'running'}

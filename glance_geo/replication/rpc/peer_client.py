@@ -463,7 +463,7 @@ class PeerClient:
             ) as raw:
                 response = _Response(raw.pieces)
                 self._check_identity(
-                    certificates.from_peer_cert(raw.certificate)
+                    certificates.from_peer_cert(raw.certificate), address
                 )
                 if raw.status >= 400:
                     raise self._error(raw.status, response)
@@ -531,10 +531,12 @@ class PeerClient:
             '' if frames is None else f'; records: {frames}',
         )
 
-    def _check_identity(self, certificate: Certificate) -> None:
+    def _check_identity(self, certificate: Certificate, address: str) -> None:
         if certificate.site != self.site:
+            # Another site may have taken the address of a removed node.
+            self._fail_over(address)
             raise errors.PeerRefused(
-                f'{self.address} is site {certificate.site}, not {self.site}: '
+                f'{address} is site {certificate.site}, not {self.site}: '
                 f'check [glance_geo] peers, or advertise_address at site '
                 f'{self.site}'
             )
@@ -543,7 +545,7 @@ class PeerClient:
             node_name(certificate.site, certificate.node),
         ):
             raise errors.PeerRefused(
-                f'{self.address} is node '
+                f'{address} is node '
                 f'{certificate.site}/{certificate.node}, not {self.node}: '
                 'check advertise_address there, and "glance-geo site init '
                 '--node"'
