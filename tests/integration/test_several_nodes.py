@@ -111,6 +111,24 @@ def test_p3_a_site_is_reached_after_another_takes_one_of_its_addresses(
     cloud.wait_for(lambda: rennes.agent.peer_table.get('paris').reachable)
 
 
+@pytest.mark.parametrize('isolated_seconds', [0, 300])
+def test_p9_a_node_that_is_not_the_leader_finds_a_relay(
+    make_cloud, isolated_seconds
+):
+    cloud = make_cloud('paris/a', 'paris/b', 'rennes', 'brest', edge=['brest'])
+    a, b, _, brest = cloud
+    image = brest.images.create(DATA)
+    cloud.sleep(40)
+    cloud.isolate(a, b)
+    b.restart()
+    cloud.sleep(isolated_seconds)
+    cloud.heal()
+    cloud.cut(b, brest)
+    cloud.sleep(300)
+    assert b.attempt('image', 'list', '--unavailable').output == []
+    assert b.images.download(image) == DATA
+
+
 def test_leadership_fails_over_to_another_node(cloud):
     a, b, rennes = cloud
     assert node_states(b) == {a.name: 'leader', b.name: 'running'}

@@ -143,6 +143,11 @@ class PeerSyncs(Mapping[str, PeerSync]):
                 peer.site for peer in unreachable if not peer.has_sent_request
             }
             chosen = self._gossip_peers(down, draw)
+        elif any(peer.relay is None for peer in unreachable):
+            # Without gossip peers, this node may have no recent contact with a
+            # core site, which it must ask to find a relay.
+            cores = self.core_sites()
+            self._probe_one([p for s, p in self._peers.items() if s in cores])
         self._probe_one(
             [peer for peer in unreachable if peer.site not in chosen]
         )
@@ -183,12 +188,10 @@ class PeerSyncs(Mapping[str, PeerSync]):
         except errors.GeoError:
             return set()  # the exchanges report the failure of the backend
 
-    def _probe_one(self, unreachable: Collection[Peer]) -> None:
-        """Probe one of the unreachable sites that are not gossip peers, in
-        rotation, to notice when it recovers.
-        """
-        if unreachable:
-            ordered = sorted(unreachable, key=lambda peer: peer.site)
+    def _probe_one(self, peers: Collection[Peer]) -> None:
+        """Probe one of some sites that are not gossip peers, in rotation."""
+        if peers:
+            ordered = sorted(peers, key=lambda peer: peer.site)
             turn = int(self._clock.monotonic() / self._interval)
             ordered[turn % len(ordered)].schedule_probe()
 
