@@ -79,6 +79,26 @@ def test_only_other_sites_may_lag():
         assert broken(write, stale, ends=showing('one')) == rules
 
 
+@pytest.mark.parametrize(
+    'kind, status, deleted_at, is_lost',
+    [
+        ('set', 'deleted', 3, False),
+        ('set', 'pending_delete', 3, False),
+        ('tag', 'active', 3, False),
+        ('set', 'active', 3, True),
+        ('upload', 'deleted', 3, True),
+        ('set', 'deleted', 4, True),
+        ('tag', 'active', 4, True),
+    ],
+)
+def test_a_read_may_see_half_of_a_deletion(kind, status, deleted_at, is_lost):
+    read = at(3, 'show', 'p', shown=showing() | {'status': status})
+    history = at(2, kind, 'p', 'one'), read, at(deleted_at, 'delete', 'r')
+    assert broken(*history, ends=None) == (
+        {'lost write'} if is_lost else set()
+    )
+
+
 def test_an_upload_without_an_answer_wins_or_loses_but_not_both():
     needs_go()
     unknown = at(1, 'upload', 'p', 'x', outcome=UNKNOWN)

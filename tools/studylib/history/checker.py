@@ -75,19 +75,37 @@ def _values(read: Event) -> set[str]:
     return {shown['checksum'], *shown['tags'], *shown['notes']} - {None}
 
 
+def _kept_during_deletion(shown: dict) -> Iterator[str]:
+    """Yield the kinds of writes that a read must show during a deletion.
+
+    Glance's ``ImageRepo`` changes the status and removes the properties in one
+    transaction, and deletes the image and its tags in a second one. It also
+    reads an image and its tags in separate transactions.
+    """
+    if shown['status'] not in ('deleted', 'pending_delete'):
+        yield 'set'
+    if shown['tags']:
+        yield 'tag'
+    yield 'upload'
+
+
 def _lost(image: _Image) -> Iterator[str]:
     for read in image.reads:
+        may_be_deleted = any(
+            image.may_see(read, event) for event in image.tried('delete')
+        )
         if not read.shown:
-            if not any(
-                image.may_see(read, it) for it in image.tried('delete')
-            ):
+            if not may_be_deleted:
                 for write in image.known_to(read, 'create'):
                     yield f'{read} finds no image after {write}'
             continue
         rivals = [
             event for event in image.tried('set') if image.may_see(read, event)
         ]
-        for kind in ('set', 'tag', 'upload'):
+        kinds = ['set', 'tag', 'upload']
+        if may_be_deleted and read.kind != 'final':
+            kinds = list(_kept_during_deletion(read.shown))
+        for kind in kinds:
             for write in image.known_to(read, kind):
                 is_replaced = (
                     kind == 'set'
