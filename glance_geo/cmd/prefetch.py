@@ -18,12 +18,7 @@ from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.core.user_messages import shorten
-from glance_geo.operations import (
-    prefetch,
-    prefetch_estimate,
-    prefetch_status,
-    seeding,
-)
+from glance_geo.operations import prefetch, prefetch_status, seeding
 
 _DETAIL_KEYS = (
     'image',
@@ -57,16 +52,6 @@ _SEEDED_COLUMNS = (
     Column('Size', 'total_bytes', cells.size),
     Column('Added', 'added_bytes', cells.size),
     'Kept Until',
-)
-_ESTIMATE_COLUMNS = (
-    Column('ID', 'image', is_detail=True),
-    Column('Image', 'name', lambda name: shorten(name, _MAX_NAME_LENGTH)),
-    Column('To', 'site'),
-    Column('From', 'sources', output.format_names),
-    Column('Size', 'total_bytes', cells.size),
-    Column('Missing', 'missing_bytes', cells.size),
-    Column('Estimated Transfer', 'transfer_bytes', cells.size),
-    Column('Deduplicated', 'deduplicated', is_detail=True),
 )
 _MICROSECONDS = 1_000_000
 _DAY_SECONDS = 86_400
@@ -252,13 +237,6 @@ class Prefetch(_PrefetchCommand):
     Run the command again to change the deadline. If an image is not allowed at
     a site, the command reports and skips that image, and exits with status 1.
 
-    With --dry-run, the command only estimates the traffic. Missing is the most
-    data that the site still needs, before compression. It omits zeros, and the
-    chunks of the site's other images whose manifests this node has. Estimated
-    Transfer assumes the compression ratio of the existing replicas. A site
-    downloads from one or more of the sites in From, or from sites that are
-    downloading the same image.
-
     With --from-file, this node takes the data of one image from a file instead
     of the network. The site must already list the image as active. A file that
     differs from the image is rejected, and nothing is stored. If the command
@@ -267,7 +245,6 @@ class Prefetch(_PrefetchCommand):
 
     examples = (
         'prefetch debian-13 --wait',
-        'prefetch debian-13 --sites rennes,nantes --dry-run',
         "prefetch ubuntu-26.04 --sites 'edge-*,paris' --by 06:00",
         'prefetch debian-13 --from-file /media/usb/debian-13.qcow2',
     )
@@ -311,12 +288,6 @@ class Prefetch(_PrefetchCommand):
             'The command does not wait for an image that has no data '
             'yet, or whose data no site has.',
         )
-        parser.add_argument(
-            '--dry-run',
-            action='store_true',
-            help='Estimate how much data each site would download, and from '
-            'which sites, and change nothing',
-        )
         return parser
 
     def take_action(self, parsed_args):
@@ -330,14 +301,15 @@ class Prefetch(_PrefetchCommand):
         sites = prefetch.find_sites(
             self._records, self._site, parsed_args.sites or [self._site]
         )
-        if parsed_args.dry_run:
-            return self._estimate(parsed_args, images, sites)
         if parsed_args.from_file is not None:
             return self._seed(parsed_args, images, sites)
         skipped = prefetch.request_images(
             self._records, images, sites, _make_request(parsed_args)
         )
-        self._report_skipped(skipped)
+        if skipped:
+            self.exit_code = 1
+            reasons = dict.fromkeys(entry.reason for entry in skipped)
+            self.report(*(f'Skipped: {reason}.' for reason in reasons))
         poll = self._make_poller(images, sites)
         if not parsed_args.wait:
             return self._make_result(parsed_args, poll())
@@ -353,42 +325,6 @@ class Prefetch(_PrefetchCommand):
                 'was deleted, or their site was retired.'
             )
         return self._make_result(parsed_args, prefetches)
-
-    def _report_skipped(self, skipped):
-        if skipped:
-            self.exit_code = 1
-            reasons = dict.fromkeys(entry.reason for entry in skipped)
-            self.report(*(f'Skipped: {reason}.' for reason in reasons))
-
-    def _estimate(self, parsed_args, images, sites):
-        """Return the table of a dry run."""
-        if parsed_args.from_file is not None:
-            raise errors.ConfigurationInvalid(
-                '--from-file uses no link, so there is nothing to estimate: '
-                'omit --from-file or --dry-run'
-            )
-        targets = []
-        for image in map(read_image_info, images):
-            skipped = list(prefetch.find_excluded(self._records, image, sites))
-            self._report_skipped(skipped)
-            targets.append(
-                (image, sorted({*sites} - {s.site for s in skipped}))
-            )
-        conf = self.app.configuration()
-        store_name, _ = store_options.store_directory(conf)
-        with contextlib.closing(stores.chunk_store(conf)) as store:
-            rows = list(
-                prefetch_estimate.estimate_transfers(
-                    self._records,
-                    store,
-                    self._agent,
-                    targets,
-                    conf[store_name].geo_dedup_scope == 'site',
-                )
-            )
-        self.empty_message = 'No image would be downloaded.'
-        self.notes = list(_format_estimate_notes(rows))
-        return _ESTIMATE_COLUMNS, rows
 
     def _seed(self, parsed_args, images, sites):
         """Store a file as this node's replica, and request that it is kept."""
@@ -476,21 +412,6 @@ class PrefetchCancel(_PrefetchCommand):
             None if images is None else [image.id for image in images],
             sites,
         )
-
-
-def _format_estimate_notes(rows):
-    """Yield the limits of a dry run's estimates, and their total."""
-    if unknown := {row.image for row in rows if not row.is_deduplicated}:
-        yield (
-            'The figures ignore deduplication and compression for images '
-            'whose manifests this node cannot read: '
-            f'{output.format_names(sorted(unknown))}.'
-        )
-    total = cells.size(sum(row.transfer_bytes for row in rows))
-    yield (
-        f'Estimated total: {total}. Deltas and stronger compression can '
-        'reduce it. Nothing was changed.'
-    )
 
 
 def _format_image_name(status):

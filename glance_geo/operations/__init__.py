@@ -9,7 +9,6 @@ format the results. The package itself does not parse arguments or print.
 - ``pulls``: downloads to this node, and eviction of its replicas
 - ``prefetch``, ``prefetch_status``: requesting images at sites in advance, and
   the progress of those requests
-- ``prefetch_estimate``: the traffic that such a request would cause
 - ``seeding``: storing an image file as this node's replica
 - ``transfers``: listing, pausing and resuming transfers between sites
 - ``trash``: restoring and purging deleted images

@@ -140,7 +140,7 @@ def request_images(
     skipped: list[SkippedPrefetch] = []
     requested_any = False
     for image_info in map(read_image_info, images):
-        excluded = list(find_excluded(records, image_info, sites))
+        excluded = list(_find_excluded(records, image_info, sites))
         skipped += excluded
         allowed = {*sites} - {skip.site for skip in excluded}
         if allowed:
@@ -156,7 +156,7 @@ def request_images(
     return skipped
 
 
-def find_excluded(
+def _find_excluded(
     records: RecordReader, image_info: ImageInfo, sites: Iterable[str]
 ) -> Iterator[SkippedPrefetch]:
     """Yield the sites to which an image cannot be prefetched, and why."""

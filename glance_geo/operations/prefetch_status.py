@@ -167,7 +167,7 @@ def get_status(
     ], agent_error
 
 
-def read_reports(
+def _read_reports(
     records: RecordReader, image_info: ImageInfo
 ) -> list[Replica] | None:
     """Return the member sites' replica reports of an image, or None if one of
@@ -198,7 +198,7 @@ def mark_lost(
             image
             for image in {row.image for row in statuses} & set(unavailable)
             if (info := _get_image_info(records, image))
-            and (reports := read_reports(records, info)) is not None
+            and (reports := _read_reports(records, info)) is not None
             and not has_all_data(records, info, reports)
         }
     return [

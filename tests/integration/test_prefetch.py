@@ -9,7 +9,6 @@ import time
 
 import pytest
 
-from tests.cloud.images import PROJECT
 from tests.cloud.programs import CommandFailed
 from tests.cloud.replicas import create_and_read, delete_packs, holders
 
@@ -117,51 +116,6 @@ def test_p7_narrower_zones_stop_a_prefetch(cloud, image):
     assert request(rennes)['state'] == 'excluded' and not rennes.has(image)
     with pytest.raises(CommandFailed, match='geo_zones=paris'):
         rennes.run('prefetch', image)
-
-
-def received(node):
-    return node.status().transfers.received.total_bytes('paris')
-
-
-@pytest.mark.parametrize(
-    'asked, owner, missing',
-    [('paris', PROJECT, 2e6), ('rennes', PROJECT, 2e6), ('rennes', 'b', 4e6)],
-)
-def test_a_dry_run_predicts_the_transfer(cloud, rng, asked, owner, missing):
-    paris, rennes, nantes = cloud
-    # Hexadecimal digits compress to half of their size.
-    old, new = (rng.randbytes(1_000_000).hex().encode() for _ in range(2))
-    base = paris.images.of(owner).create(old)
-    cloud.sync()
-    rennes.images.download(base)
-    image = create_and_read(cloud, paris, old + bytes(2_000_000) + new)
-    node = paris if asked == 'paris' else rennes
-    words = ('prefetch', image, '--sites', 'rennes')
-    before = rennes.store.replicas()
-    (row,) = node.run(*words, '--dry-run')
-    cloud.sleep(30)
-    assert paris.run('prefetch', 'list') == []
-    assert rennes.store.replicas() == before
-    assert row['sources'] == ['paris']
-    assert row['missing_bytes'] == pytest.approx(missing, rel=0.15)
-    start = received(rennes)
-    node.run(*words, '--wait')
-    assert row['transfer_bytes'] == pytest.approx(
-        received(rennes) - start, rel=0.1
-    )
-    cloud.sleep(5)  # The estimate uses the stored replica reports.
-    assert node.run(*words, '--dry-run')[0]['transfer_bytes'] == 0
-
-
-def test_a_dry_run_counts_chunks_once_and_states_its_limits(cloud, image):
-    paris, rennes, _ = cloud
-    create_and_read(cloud, paris, DATA, os='linux')
-    words = ('prefetch', '--property', 'os=linux', '--dry-run')
-    assert [row['missing_bytes'] for row in rennes.run(*words)] == [3e6, 0]
-    other = create_and_read(cloud, paris, DATA[::-1])
-    cloud.isolate(rennes)
-    text = rennes.attempt('prefetch', other, '--dry-run', format='table').text
-    assert 'ignore deduplication' in text and 'total: 2.9 MiB' in text
 
 
 def test_wait_outlasts_a_partition_but_not_the_loss_of_the_data(cloud, image):
