@@ -27,7 +27,6 @@ _USAGE_COLUMNS = (
     Column('Limit', 'limit_bytes', cells.size),
     Column('Free', 'free_bytes', cells.size),
     Column('Upload Reserve', 'reserve_bytes', cells.size),
-    'Leases',
     'Damaged Chunks',
 )
 

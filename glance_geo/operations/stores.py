@@ -56,7 +56,6 @@ class StoreUsage:
     limit_bytes: int | None
     free_bytes: int
     reserve_bytes: int
-    leases: int
     damaged_chunks: int
 
 
@@ -89,7 +88,6 @@ def get_usage(store: ChunkStore) -> StoreUsage:
         store.limit or None,
         capacity.free_for_uploads,
         capacity.reserve,
-        len(store.refs.leases()),
         damaged,
     )
 

@@ -116,8 +116,7 @@ class TransferService:
         """Return the peers that can be asked for a lease on a replica, best
         first.
 
-        A lease is a commitment to keep the replica. Only peers at member sites
-        qualify.
+        Only peers at member sites qualify.
 
         :raises ImageDataUnavailable: the image has no data with this manifest
         """

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A pytest plugin with the fixtures ``make_cloud`` and ``cloud``."""
+"""A pytest plugin with ``make_cloud``, ``cloud`` and related fixtures."""
 
+import collections
 import contextlib
 import logging
 import shutil
@@ -83,3 +84,22 @@ def make_cloud(request):
 def cloud(make_cloud):
     """The running core sites paris, rennes and nantes."""
     return make_cloud()
+
+
+@pytest.fixture
+def leases(monkeypatch):
+    """Return a function that counts the replicas on which a node's running
+    agent has granted a lease.
+    """
+    from glance_geo.replication.replicas.leases import LeaseManager
+
+    granted, grant = collections.defaultdict(set), LeaseManager.grant
+
+    def record(manager, request):
+        response = grant(manager, request)
+        results = zip(request.replicas, response.results, strict=True)
+        granted[manager] |= {key for key, result in results if result is True}
+        return response
+
+    monkeypatch.setattr(LeaseManager, 'grant', record)
+    return lambda node: len(granted[node.agent.storage.leases])

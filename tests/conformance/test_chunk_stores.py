@@ -74,7 +74,7 @@ def test_p1_a_replica_is_stored_or_rejected(store):
     assert store.find_image_id([IMAGE, 'x'], NAME) == IMAGE
     store.collect(frozenset(), always=True)
     assert store.view([IMAGE], NAME).read(NAME) == DATA
-    store.lease([(IMAGE, NAME)], 'rennes')
+    store.sync()
     store.drop_replica(IMAGE, NAME)
     store.collect(frozenset(), always=True)
     assert not store.replicas()

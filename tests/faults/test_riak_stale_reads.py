@@ -82,7 +82,7 @@ def test_an_outdated_site_record_grants_no_lease(runtime, open_site):
     membership.set_leaving(other_node, 'paris', True)
     manager = LeaseManager(runtime, 'paris', records, mock.MagicMock())
     with failing_optional_reads(records):
-        response = manager.grant('lyon', LeaseRequest([(IDS[0], MANIFEST)]))
+        response = manager.grant(LeaseRequest([(IDS[0], MANIFEST)]))
     assert 'is draining' in str(response.results[0])
 
 

@@ -37,7 +37,6 @@ TABLES = (
     'refs',
     'sessions',
     'checks',
-    'leases',
     'damaged',
     'unsettled',
     'counts',
@@ -175,7 +174,6 @@ class SampleStore:
         store.collect()
         store.compact()
         self._upload(store, 'blue', deleted=True)
-        store.lease([(replica.id, replica.manifest)], 'rennes')
         store.refs.queue_check(self.images[1].id, bytes(32), 'x')
         # A chunk that was found damaged, and fetched again.
         (name, place), *_ = store.index.locate(

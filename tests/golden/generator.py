@@ -94,9 +94,8 @@ def _write_retired_site(records, scratch):
     membership.admit(records, 'brest', 'paris')
 
 
-def _write_lease_and_damage(site):
+def _write_damage(site):
     store, data = site.store, samples.SMALL_CONTENT
-    store.lease([(UPDATED, calls.manifest_of(site, UPDATED))], 'rennes')
     stored = chunks.put(store, data, samples.DELETED)
     for pack in Path(store.path).rglob('*.pack'):
         pack.write_bytes(pack.read_bytes().replace(data, bytes(len(data))))
@@ -307,7 +306,7 @@ def _write(release, scratch):
         _write_retired_site(paris.records, with_keys('retired'))
         _write_local_state(release, paris)
         _write_exports(release, paris)
-        _write_lease_and_damage(paris)
+        _write_damage(paris)
     _forget_inode(release / 'paris/metadata.db')
     _write_protocols(release)
     _write_collision(release / 'collision.json', scratch)

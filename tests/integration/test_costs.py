@@ -43,7 +43,6 @@ BIG = (
     'packs',
     'counts',
     'checks',
-    'leases',
     'damaged',
     'entries',
     'terms',
@@ -194,8 +193,7 @@ def frequent_operations(node, manifest):
     yield 'share', lambda: store.share(id, 'red')
     yield 'check', lambda: store.refs.queue_check(id, manifest, 'x')
     yield 'release', lambda: chunk_backend._releaser.release(id)
-    yield 'lease', lambda: store.lease([(id, manifest)], 'rennes')
-    yield ('grant a lease', lambda: grant_lease(agent, 'rennes', id, manifest))
+    yield ('grant a lease', lambda: grant_lease(agent, id, manifest))
     yield (
         'quarantine a chunk',
         lambda: store.damaged.quarantine(

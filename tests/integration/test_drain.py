@@ -18,15 +18,11 @@ from tests.cloud.replicas import create_and_read, holders
 DATA = random.Random(1).randbytes(1_500_000)
 
 
-def leases(node):
-    return node.run('store', 'show')['leases']
-
-
 def start_drain(node):
     node.attempt('site', 'drain', '--no-wait')
 
 
-def test_p8_unique_replicas_are_handed_off_before_a_site_leaves(cloud):
+def test_p8_unique_replicas_are_handed_off_before_a_site_leaves(cloud, leases):
     paris, *others = cloud
     image = paris.images.create(DATA)
     result = paris.run('site', 'drain')
@@ -88,7 +84,7 @@ def test_p8_a_leaving_site_hands_off_its_shards(cloud):
     assert all(node.images.download(image) == DATA for node in others)
 
 
-def test_p8_two_draining_sites_do_not_rely_on_each_other(cloud):
+def test_p8_two_draining_sites_do_not_rely_on_each_other(cloud, leases):
     paris, rennes, nantes = cloud
     image = create_and_read(cloud, paris, DATA, rennes)
     drains = [
@@ -179,7 +175,7 @@ def test_a_full_site_accepts_no_handoff(cloud):
     assert nantes.has(image)
 
 
-def test_p8_every_image_is_leased_with_few_requests(cloud):
+def test_p8_every_image_is_leased_with_few_requests(cloud, leases):
     paris, rennes, _ = cloud
     for number in range(30):
         paris.images.create(
@@ -190,7 +186,7 @@ def test_p8_every_image_is_leased_with_few_requests(cloud):
     assert leases(rennes) == 30 and rennes.requests.count('/v1/leases') < 5
 
 
-def test_p8_a_drain_waits_for_replica_verification(cloud, monkeypatch):
+def test_p8_a_drain_waits_for_replica_verification(cloud, monkeypatch, leases):
     paris, rennes, _ = cloud
     create_and_read(cloud, paris, DATA, geo_policy='sites', geo_sites='rennes')
     verify = LocalChunkView.verify

@@ -183,20 +183,20 @@ def test_p7_a_node_cannot_impersonate_another(cloud, caplog):
     assert 'is node paris/c, not' in caplog.text
 
 
-def test_p8_the_node_with_the_replica_grants_the_lease(cloud):
+def test_p8_the_node_with_the_replica_grants_the_lease(cloud, leases):
     """It need not be the node that the draining site lists as its peer."""
     a, b, rennes = cloud
     create_and_read(cloud, rennes, DATA, b)
     rennes.run('site', 'drain')
-    assert [n.run('store', 'show')['leases'] for n in (a, b)] == [0, 1]
+    assert (leases(a), leases(b)) == (0, 1)
 
 
-def test_p8_a_drain_applies_to_all_nodes_of_the_site(cloud):
+def test_p8_a_drain_applies_to_all_nodes_of_the_site(cloud, leases):
     a, b, rennes = cloud
     create_and_read(cloud, rennes, DATA[::-1], b)
     image = create_and_read(cloud, a, DATA, rennes)
     assert a.run('site', 'drain')['images'] == 2
-    assert rennes.run('store', 'show')['leases'] == 2
+    assert leases(rennes) == 2
     with pytest.raises(CommandFailed, match='is draining.*is draining'):
         rennes.run('image', 'evict', image)
     b.run('site', 'drain', '--cancel')

@@ -12,8 +12,8 @@ def request_lease(peer, image, manifest):
     return result
 
 
-def grant_lease(agent, caller, image, manifest):
+def grant_lease(agent, image, manifest):
     """Let an agent answer a lease request, as ``request_lease`` returns it."""
     request = LeaseRequest([(image, manifest)])
-    (result,) = agent.storage.leases.grant(caller, request).results
+    (result,) = agent.storage.leases.grant(request).results
     return result

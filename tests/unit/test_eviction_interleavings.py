@@ -79,8 +79,8 @@ class Store(LocalChunks):
     def cached_count(self, image, manifest):
         return None
 
-    def lease(self, replicas, node):
-        assert self.has
+    def sync(self):
+        pass
 
     def drop_replica(self, image, manifest, uploads):
         self.has = False
@@ -128,7 +128,7 @@ class Link:
     def call(self, route, request):
         if not self._near.heard:
             step()
-        response = self._far.leases.grant(self._near.site, request)
+        response = self._far.leases.grant(request)
         self._near.heard.append(response.results[0] is True)
         step()  # the response is in flight
         return response

@@ -321,11 +321,8 @@ def test_p2_the_chunk_store_is_read_and_written(paris):
     assert chunks.get(paris.store, stored) == b'new data'
 
 
-def test_p2_leases_and_damaged_chunks_are_read(paris):
+def test_p2_damaged_chunks_are_read(paris):
     store = paris.store
-    assert store.refs.leases() == [
-        (UPDATED, calls.manifest_of(paris, UPDATED), 'rennes', samples.NOW)
-    ]
     ((name, place),) = store.damaged.all()
     assert (name, place.raw) == (name_of(samples.SMALL_CONTENT), 100)
     assert store.damage_count() == 1

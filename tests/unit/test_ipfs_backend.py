@@ -54,7 +54,6 @@ def test_node_without_a_chunk_store_raises_clear_errors():
     for call in (
         lambda: chunks.session(''),
         lambda: chunks.add_replica('i', bytes(32), ''),
-        lambda: chunks.lease([('i', bytes(32))], 'n'),
     ):
         with pytest.raises(errors.StoreUnusable, match='geo store'):
             call()

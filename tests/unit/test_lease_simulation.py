@@ -157,7 +157,7 @@ class Store(LocalChunks):
     def is_exposed_to_gc(self, image, manifest):
         return False
 
-    def lease(self, replicas, node):
+    def sync(self):
         pass
 
     def mark_partial(self, image, manifest):
@@ -184,7 +184,7 @@ class Link:
             received = messages.decode(
                 messages.encode(request), route.request, 'the request'
             )
-            response = far.leases.grant(near.site, received)
+            response = far.leases.grant(received)
             cluster.pause(0.3)
             if cluster.is_connected(near, far) and cluster.rng.random() > 0.1:
                 responses.append(response)

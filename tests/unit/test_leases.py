@@ -2,6 +2,7 @@
 """The messages, the client and the manager of the lease protocol."""
 
 import dataclasses
+from unittest import mock
 
 import pytest
 
@@ -108,8 +109,20 @@ def test_p8_no_lease_is_granted_until_all_evictions_have_ended(
     with manager.evicting(key):
         with manager.evicting(key):
             pass
-        assert 'is evicting' in manager.grant('lyon', request).results[0]
-    assert manager.grant('lyon', request).results == [True]
+        assert 'is evicting' in manager.grant(request).results[0]
+    assert manager.grant(request).results == [True]
+
+
+def test_p8_no_lease_is_granted_unless_the_store_is_flushed(
+    runtime, monkeypatch
+):
+    monkeypatch.setattr(interleavings, 'step', lambda: None)
+    store = interleavings.Store()
+    store.sync = mock.Mock(side_effect=errors.StoreUnusable('I/O error'))
+    records = RecordStore(MemoryBackend(), 'paris')
+    manager = LeaseManager(runtime, 'paris', records, store)
+    with pytest.raises(errors.StoreUnusable):
+        manager.grant(LeaseRequest([(IMAGE, MANIFEST)]))
 
 
 def test_p8_no_lease_is_granted_on_a_replica_that_fails_verification(runtime):
@@ -117,7 +130,5 @@ def test_p8_no_lease_is_granted_on_a_replica_that_fails_verification(runtime):
     store.verify = lambda keeps: False
     records = RecordStore(MemoryBackend(), 'paris')
     manager = LeaseManager(runtime, 'paris', records, store)
-    (result,) = manager.grant(
-        'lyon', LeaseRequest([(IMAGE, MANIFEST)])
-    ).results
+    (result,) = manager.grant(LeaseRequest([(IMAGE, MANIFEST)])).results
     assert 'has no complete replica' in result

@@ -73,7 +73,7 @@ class Store(LocalChunks):
     def find_image_id(self, images, manifest):
         return IMAGE
 
-    def lease(self, replicas, node):
+    def sync(self):
         pass
 
     def mark_partial(self, image, manifest):
@@ -159,7 +159,7 @@ class Link:
 
     def call(self, route, request):
         step()
-        response = self._far.leases.grant(self._near.site, request)
+        response = self._far.leases.grant(request)
         self._near.heard.append(response.results[0] is True)
         step()  # the response is in flight
         return response

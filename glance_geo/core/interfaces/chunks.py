@@ -269,12 +269,10 @@ class ChunkWriter(ChunkReader, Protocol):
         :param project: project ID, or '' for all projects
         """
 
-    def lease(self, replicas: Iterable[tuple[str, bytes]], node: str) -> None:
-        """Durably commit to keeping some replicas, so that another node can
-        evict its own.
+    def sync(self) -> None:
+        """Make the replicas that are complete now survive a power failure.
 
-        :param replicas: (image ID, manifest name) of each replica
-        :param node: name of the node that receives the lease
+        :raises StoreFull, StoreUnusable: the store cannot be written
         """
 
 

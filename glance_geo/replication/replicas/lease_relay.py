@@ -72,7 +72,7 @@ class LeaseHandler:
         trusted = request.senders if caller.role is Role.CORE else []
         senders, target = [*trusted, caller.site], request.target
         if target is None:
-            return self._leases.grant(senders[0], request)
+            return self._leases.grant(request)
         peer = self._peers.get(target.partition('/')[0])
         if (
             self._records.role is not Role.CORE

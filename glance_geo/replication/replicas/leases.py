@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """The lease protocol, which protects the last replicas of an image.
 
-A lease is a node's commitment to keep a replica, or its shard of one, until
-the node has obtained leases for that data itself. A node needs leases before
-it evicts data, and before its site is switched off. Three rules make this safe
-without a coordinator and without synchronized clocks:
+A lease is a node's confirmation that it has a replica, or its shard of one,
+and is not evicting it. A node needs leases before it evicts data, and before
+its site is switched off. Leases are not stored, because the grantor needs
+leases of its own before it evicts the data. Three rules make this safe without
+a coordinator and without synchronized clocks:
 
 1. A node grants a lease only on data that is complete, was verified, and is
    allowed at its site.
@@ -161,16 +162,14 @@ class LeaseManager:
                 if self._trims.get(key) is shard:
                     del self._trims[key]
 
-    def grant(self, caller: str, request: LeaseRequest) -> LeaseResponse:
-        """Verify the requested replicas, and commit durably to keep them.
+    def grant(self, request: LeaseRequest) -> LeaseResponse:
+        """Verify the requested replicas, and grant or refuse a lease on each.
 
         Waits up to ``WAIT_SECONDS`` for the verification, which continues in
         the background afterwards. Idempotent.
-
-        :param caller: name of the requesting site
         """
         if not self._is_draining():
-            results = self._verify_and_grant(caller, request)
+            results = self._verify_and_grant(request)
             # A drain that began meanwhile may have passed over a replica that
             # was not complete yet.
             if not self._is_draining():
@@ -183,9 +182,7 @@ class LeaseManager:
         current = membership.read_current(self._records, [self._site])
         return membership.leaving(current.get(self._site))
 
-    def _verify_and_grant(
-        self, caller: str, request: LeaseRequest
-    ) -> list[LeaseResult]:
+    def _verify_and_grant(self, request: LeaseRequest) -> list[LeaseResult]:
         deadline = self._clock.monotonic() + WAIT_SECONDS
         shard = (
             None
@@ -203,7 +200,6 @@ class LeaseManager:
                 max(0.0, deadline - self._clock.monotonic()),
             )
         results: list[LeaseResult] = []
-        granted = []
         denials = {key: self._denial(*key) for key in request.replicas}
         # An eviction that starts after the checks must obtain its own leases.
         with self._lock:
@@ -232,14 +228,14 @@ class LeaseManager:
                     and self._is_complete(stored_id, subject)
                 ):
                     results.append(True)
-                    granted.append((stored_id, manifest))
                 else:
                     results.append(
                         f'site {self._site} has no complete '
                         f'{"shard" if shard else "replica"} of image {image}'
                     )
-            if granted:
-                self._store.lease(granted, caller)
+        if True in results:
+            # A download does not flush the index rows of reused chunks.
+            self._store.sync()
         return results
 
     def _find_image(self, image: str, manifest: bytes) -> ImageInfo | None:

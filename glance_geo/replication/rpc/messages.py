@@ -414,10 +414,10 @@ class ShardLayout(Message, frozen=True, array_like=True):
 
 
 class LeaseRequest(Message, frozen=True):
-    """Asks a node to keep its replicas of some images.
+    """Requests leases on a node's replicas of some images.
 
     :ivar replicas: the image and the manifest of each replica
-    :ivar shard: if set, the node keeps only its site's shard of each replica
+    :ivar shard: if set, the leases cover only the shards of the node's site
     :ivar target: if set, a core site forwards the request to this node or site
     :ivar senders: the sites from which core sites have forwarded the request
     """

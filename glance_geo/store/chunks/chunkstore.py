@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import uuid
-from collections.abc import Callable, Collection, Container, Iterable, Mapping
+from collections.abc import Callable, Collection, Container, Mapping
 from contextlib import suppress
 
 from glance_geo.core import errors
@@ -156,14 +156,14 @@ class ChunkStore(StoreState):
             None,
         )
 
-    def lease(self, replicas: Iterable[tuple[str, bytes]], node: str) -> None:
-        """Durably record that this node keeps replicas on behalf of another
-        node.
-
-        Each replica is given as (image id, manifest hash). The lease allows
-        ``node`` to evict its own replica.
-        """
-        self.refs.lease(replicas, node)
+    def sync(self) -> None:
+        """Make all earlier changes of the index survive a power failure."""
+        # A durable commit also flushes the commits before it, but only if it
+        # changes a row. A later epoch has no other effect.
+        with self.index.transaction() as connection:
+            connection.execute(
+                "UPDATE meta SET value = value + 1 WHERE key = 'epoch'"
+            )
 
     def replicas(self) -> set[tuple[str, bytes]]:
         """Return (image id, manifest hash) of every image stored on this

@@ -147,10 +147,8 @@ class NullChunkStore:
     def find_image_id(self, images: Collection[str], manifest: bytes) -> None:
         return None
 
-    def lease(
-        self, replicas: Iterable[tuple[str, bytes]], node: str
-    ) -> NoReturn:
-        self._refuse()
+    def sync(self) -> None:
+        """Do nothing, because this store has no chunks."""
 
     def share(self, image: str, project: str) -> None:
         """Do nothing, because this store has no chunks."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Image references, deletion requests and leases in the chunk index.
+"""Image references and deletion requests in the chunk index.
 
 A reference protects the chunks of one manifest from garbage collection. The
 reference of an upload is also written into a pack, so that it survives the
@@ -325,8 +325,7 @@ class References:
     def drop(self, image: str, manifest: bytes, nonce: str) -> None:
         """Remove a record that protects an image from garbage collection.
 
-        An image has one such record for each upload or download. Leases on the
-        replica are removed together with the last record.
+        An image has one such record for each upload or download.
 
         :param nonce: identifies the upload, or is the constant ``COPY`` for a
             downloaded replica
@@ -347,14 +346,6 @@ class References:
                 f'DELETE FROM {table} WHERE image = ? '  # noqa: S608
                 'AND manifest = ? AND nonce = ?',
                 (image, manifest, nonce),
-            )
-        if not connection.execute(
-            'SELECT 1 FROM refs WHERE image = ? AND manifest = ?',
-            (image, manifest),
-        ).fetchone():
-            connection.execute(
-                'DELETE FROM leases WHERE image = ? AND manifest = ?',
-                (image, manifest),
             )
         self._index.flag_garbage(connection)
 
@@ -544,28 +535,3 @@ class References:
                 'DELETE FROM counts WHERE image = ? AND manifest = ?',
                 (image, manifest),
             )
-
-    # -- leases -----------------------------------------------------------
-    def lease(self, copies: Iterable[tuple[str, bytes]], node: str) -> None:
-        """Durably record that this node keeps replicas on behalf of another
-        node.
-
-        Each replica is given as (image id, manifest hash). The lease allows
-        ``node`` to evict its own replica.
-        """
-        now = int(time.time())
-        with self._index.transaction() as connection:
-            connection.executemany(
-                'INSERT OR REPLACE INTO leases VALUES (?, ?, ?, ?)',
-                [(image, manifest, node, now) for image, manifest in copies],
-            )
-
-    def leases(self) -> list[tuple[str, bytes, str, int]]:
-        """List the replicas that this node keeps under leases to other nodes.
-
-        :returns: for each lease, (image id, manifest hash, node that holds the
-            lease, Unix time granted)
-        """
-        return self._index.query(
-            'SELECT image, manifest, node, granted FROM leases'
-        )

@@ -8,7 +8,7 @@
 - ``refs``: uploads and downloaded replicas whose chunks must be kept
 - ``sessions``: running writers, each with its start epoch and current pack
 - ``checks``: deletion requests that the metadata has not confirmed yet
-- ``leases``: replicas that this node keeps so that another could evict its own
+- ``leases``: unused; release 0.10.0 fails on an index without this table
 - ``damaged``: quarantined rows of ``chunks``, with the reason
 - ``unsettled``: images whose new references or deletion requests have not been
   compared with the metadata yet
