@@ -10,19 +10,23 @@ quotas, notifications or ``updated_at``, and downloads do not compute them.
 """
 
 import functools
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from typing import Any
 
+import webob.exc
 from oslo_config import cfg
 
 from glance_geo.assembly.local import local_agent
 from glance_geo.core.placement import inheritance, policy
 from glance_geo.core.records.image_fields import to_us
-from glance_geo.core.records.resolution import AVAILABILITY, FINGERPRINT, HOME
+from glance_geo.core.records.resolution import (
+    AVAILABILITY,
+    COMPUTED,
+    FINGERPRINT,
+    HOME,
+)
 
 _VIEW_NAMES = (HOME, AVAILABILITY)
-# Images per query while a list is filtered by one of these properties.
-_SCAN_SIZE = 200
 
 
 def install(conf: cfg.ConfigOpts) -> None:
@@ -95,33 +99,18 @@ def _show(conf: cfg.ConfigOpts, stock: Any, req: Any, image_id: str) -> Any:
 
 
 def _index(conf: cfg.ConfigOpts, stock: Any, req: Any, **query: Any) -> Any:
-    filters = query.pop('filters', None) or {}
-    wanted = {n: filters.pop(n) for n in _VIEW_NAMES if n in filters}
-
-    def read_page(**paging: Any) -> Any:
-        page = stock(req, filters=dict(filters), **query | paging)
-        _attach_views(conf, stock.__self__.policy, req.context, page['images'])
-        return page
-
-    if not wanted:
-        return read_page()
-    limit = query.get('limit', conf.limit_param_default)
-    limit = min(limit, conf.api_limit_max)
-    # Fill the page, because openstacksdk stops at an empty one.
-    images, marker = list[Any](), query.get('marker')
-    while len(images) < limit:
-        page = read_page(marker=marker, limit=_SCAN_SIZE)
-        images += [
-            image
-            for image in page['images']
-            if wanted.items() <= _view_of(image).items()
-        ]
-        if (marker := page.get('next_marker')) is None:
-            break
-    if 0 < limit <= len(images):
-        last = images[limit - 1].image_id
-        return {'images': images[:limit], 'next_marker': last}
-    return {'images': images}
+    # No backend stores these properties, so Glance would return an empty list.
+    # Glance itself rejects every property as a sort key.
+    if names := [n for n in COMPUTED if n in (query.get('filters') or ())]:
+        raise webob.exc.HTTPBadRequest(
+            explanation=f'Images cannot be filtered by {names[0]}, because '
+            'this property is computed when an image is read. Remove the '
+            'filter. To see where an image is stored, run: '
+            'openstack image replica list IMAGE'
+        )
+    page = stock(req, **query)
+    _attach_views(conf, stock.__self__.policy, req.context, page['images'])
+    return page
 
 
 def _attach_views(
@@ -156,9 +145,5 @@ def _may_see_replicas(enforcer: Any, context: Any, image: Any) -> bool:
     )
 
 
-def _view_of(image: Any) -> Mapping[str, str]:
-    return getattr(image, 'geo_view', {})
-
-
 def _format_image(stock: Any, image: Any) -> Any:
-    return stock(image) | _view_of(image)
+    return stock(image) | getattr(image, 'geo_view', {})

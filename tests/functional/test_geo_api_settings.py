@@ -62,7 +62,8 @@ def test_p7_the_policy_for_replicas_also_hides_the_home_site(lab, paris):
     wait(lambda: paris.show(image).get('os_geo_home') == 'paris', 120)
     stranger = Client(lab, 'paris', 'bob:other:member')
     assert 'os_geo_home' not in stranger.show(image)
-    assert not stranger.listed(visibility='community', os_geo_home='paris')
+    page = stranger.http.get('/v2/images?visibility=community')
+    assert image in page.text and 'os_geo_home' not in page.text
 
 
 def test_p7_protected_properties_are_not_shown_or_changed(paris, admin):

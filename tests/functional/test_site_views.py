@@ -3,8 +3,11 @@
 
 import signal
 
-from glance_geo.core.records.resolution import AVAILABILITY, HOME
-from tests.support.labs import Client, openstack, wait
+import pytest
+
+from glance_geo.core.records.resolution import AVAILABILITY, COMPUTED, HOME
+from tests.support import glance_database
+from tests.support.labs import Client, openstack, serve, wait
 
 
 def view(client, image):
@@ -12,31 +15,55 @@ def view(client, image):
     return shown.get(HOME), shown.get(AVAILABILITY)
 
 
-def test_lists_show_and_filter_the_view_of_each_site(lab, paris, rennes):
+def test_lists_show_the_view_of_each_site(paris, rennes):
     tag = 'site-views'
     forbidden = paris.create(data=b'a', geo_policy='local', tags=[tag])
-    remote = [paris.create(data=b'b', tags=[tag]) for _ in range(2)]
+    remote = paris.create(data=b'b', tags=[tag])
     local = rennes.create(data=b'c', tags=[tag])
 
-    def pages(client, **query):
-        url = client.http.build_request('GET', '/v2/images', params=query).url
-        while url:
-            page = client.http.get(url).raise_for_status().json()
-            yield from (image['id'] for image in page['images'])
-            assert len(page['images']) == 1 or 'next' not in page
-            url = page.get('next')
+    def listed():
+        page = rennes.http.get('/v2/images', params={'tag': tag}).json()
+        return {
+            image['id']: (image.get(HOME), image.get(AVAILABILITY))
+            for image in page['images']
+        }
 
-    def found(client=rennes, **filters):
-        return {*pages(client, tag=tag, limit=1, **filters)}
-
-    wait(lambda: found(os_geo_availability='remote') == {*remote}, 120)
-    wait(lambda: found(os_geo_availability='local') == {local}, 120)
-    both = {HOME: 'paris', AVAILABILITY: 'forbidden'}
-    wait(lambda: found(**both) == {forbidden}, 120)
-    assert not found(os_geo_home='nowhere')
-    assert not found(Client(lab, 'rennes', 'b:b:member'), os_geo_home='paris')
+    expected = {
+        forbidden: ('paris', 'forbidden'),
+        remote: ('paris', 'remote'),
+        local: ('rennes', 'local'),
+    }
+    wait(lambda: listed() == expected, 120)
     wait(lambda: view(paris, forbidden) == ('paris', 'local'), 120)
     assert rennes.read(forbidden).status_code == 403
+
+
+def check_that_computed_properties_are_rejected(client):
+    image = client.create(os_geo_other='x')
+    for name in COMPUTED:
+        response = client.http.get('/v2/images', params={name: 'x'})
+        assert response.status_code == 400
+        assert name in response.text
+        assert 'openstack image replica list' in response.text
+        for parameter in ('sort', 'sort_key'):
+            response = client.http.get('/v2/images', params={parameter: name})
+            assert response.status_code == 400 and name in response.text
+    assert image in client.listed(os_geo_other='x')
+
+
+def test_lists_reject_computed_properties(paris):
+    check_that_computed_properties_are_rejected(paris)
+
+
+@pytest.fixture
+def sql_lab(tmp_path, request):
+    """One site with ``metadata_backend = sql``."""
+    url = glance_database.empty_database(request, 'postgresql')
+    yield from serve(tmp_path, ['paris'], metadata=f'sql+{url}')
+
+
+def test_lists_reject_computed_properties_on_glances_database(sql_lab):
+    check_that_computed_properties_are_rejected(Client(sql_lab, 'paris'))
 
 
 def test_clients_may_send_the_view_back(lab, paris):
