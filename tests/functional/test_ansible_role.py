@@ -8,13 +8,18 @@ of a test continues from the previous one. The output of each run is in
 
 import base64
 import re
-import subprocess
 import time
 
 import pytest
 import yaml
 
-from tests.support import documents, machines, reader, stock_cloud
+from tests.support import (
+    documents,
+    machines,
+    previous_release,
+    reader,
+    stock_cloud,
+)
 from tests.support.documents import ROOT
 from tests.support.servers import until
 from tests.support.stock_cloud import AS_ALICE, serves, upload
@@ -44,8 +49,6 @@ done
 kill -KILL -- -$!
 cat killed.log
 """
-# This release has no tag.
-RELEASE_0_9_0 = '142b773041bbe00f2e1230b2bba7034bf23e210b'
 CATALOGUE = f"""{AS_ALICE}
 openstack image list --long -f value --sort-column ID
 openstack image member list shared -f value
@@ -212,13 +215,12 @@ def test_the_role_joins_stock_glances_into_one_cloud(tmp_path):
         no_secret_was_logged(control, sites)
 
 
-def release_0_9_0_writes_data(control, sites, archive):
+def the_previous_release_writes_data(control, sites, archive):
     paris, nantes = sites['paris'], sites['nantes']
     control.machine.path('/root/old.tar').write_bytes(archive)
     control.machine.must('mv glance_geo new; tar -xf old.tar')
     for machine in sites.values():
         machine.must('apt-get install -dy python3-httpx', online=True)
-    control.group['vars']['glance_geo_options'] = {'rpc_timeout': 60}
     control.play()
     for name in ('shared', 'deleted'):
         upload(nantes, name, '--tag old --property geo_policy=everywhere')
@@ -237,22 +239,19 @@ def release_0_9_0_writes_data(control, sites, archive):
 
 
 def upgrade(control, machine):
-    assert machine.must('glance-geo --version').endswith(' 0.9.0\n')
+    old_version = f' {previous_release.VERSION}\n'
+    assert machine.must('glance-geo --version').endswith(old_version)
     machine.must('glance-geo backup create /mnt/backup/before-upgrade')
     assert control.play(f'-l {machine.name}') == {machine.name}
-    assert 'rpc_timeout was removed' in control.logs[-1]
-    assert not machine.must('glance-geo --version').endswith(' 0.9.0\n')
+    assert not machine.must('glance-geo --version').endswith(old_version)
 
 
-def mixed_releases_exchange_only_metadata(new, old):
+def mixed_releases_exchange_images(new, old):
     for machine in (new, old):
         upload(machine, machine.name, '--property geo_policy=everywhere')
     for machine, other in ((new, old), (old, new)):
-        status = f'openstack image show {other.name} -f value -c status'
-        until(lambda m=machine, c=status: m.run(c).stdout == 'active\n', 300)
+        soon_serves(machine, other.name)
         assert serves(machine, 'shared')
-        download = machine.run(f'openstack image save --file x {other.name}')
-        assert '503' in download.stderr
 
 
 def all_data_is_readable(sites):
@@ -270,22 +269,19 @@ def all_data_is_readable(sites):
 
 @pytest.mark.long
 @pytest.mark.root
-def test_the_role_upgrades_0_9_0_one_site_at_a_time(tmp_path):
+def test_the_role_upgrades_one_site_at_a_time(tmp_path):
     machines.needed()
-    command = ['git', 'archive', '--prefix=glance_geo/', RELEASE_0_9_0]
-    archive = subprocess.run(command, cwd=ROOT, capture_output=True).stdout
-    if not archive:
-        pytest.skip('0.9.0 is not in the history: use a full git clone')
+    archive = previous_release.archive()
     with machines.Network() as network:
         operator = reader.Reader(network, tmp_path)
         stock_cloud.start_three_sites(operator)
         control, sites = Control(network, operator, tmp_path), operator.sites
-        release_0_9_0_writes_data(control, sites, archive)
+        the_previous_release_writes_data(control, sites, archive)
         before = sites['paris'].must(CATALOGUE)
         control.machine.must('rm -r glance_geo; mv new glance_geo')
         upgrade(control, sites['paris'])
         assert sites['paris'].must(CATALOGUE) == before
-        mixed_releases_exchange_only_metadata(sites['paris'], sites['nantes'])
+        mixed_releases_exchange_images(sites['paris'], sites['nantes'])
         upgrade(control, sites['rennes'])
         upgrade(control, sites['nantes'])
         for machine in sites.values():

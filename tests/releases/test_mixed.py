@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""P4 between releases of Glance: at two sites of one cloud, and at one site
-that is being upgraded."""
+"""P4 between releases of Glance, and between releases of glance_geo: at two
+sites of one cloud, and at one site that is being upgraded."""
 
 import itertools
 
@@ -8,8 +8,8 @@ import pytest
 from geolab import services
 
 from tests.releases import series
-from tests.support import servers
-from tests.support.labs import Client, Lab, wait
+from tests.support import previous_release, servers
+from tests.support.labs import Client, Lab, command, wait
 
 pytestmark = pytest.mark.long
 
@@ -149,3 +149,52 @@ def test_p4_two_releases_share_a_redis_during_an_upgrade(lab, old, new, rng):
     older, newer = Client(lab, 'paris', ADMIN), Client(lab, 'paris', ADMIN)
     newer.http.base_url = site['endpoint']
     exchange(older, newer, rng)
+
+
+def runs_previous_release(client):
+    """Only release 0.10.0 accepts this filter."""
+    return client.http.get('/v2/images?os_geo_home=paris').is_success
+
+
+def restart(lab, site):
+    for role in ('agent', 'glance-api'):
+        lab.kill(site, role)
+    for role in ('agent', 'glance-api'):
+        lab.start(site, role)
+
+
+def evict_under_a_lease(lab, home, other, rng):
+    """Evict a replica at the other site, and return (image ID, data)."""
+    data = rng.randbytes(500_000)
+    image = home.create(data=data)
+    other.wait_active(image)
+    assert other.read(image).content == data
+    evict = (lab, other.site, 'glance-geo', 'image', 'evict', image)
+    wait(lambda: not command(*evict, check=False).returncode, _SECONDS)
+    return image, data
+
+
+@pytest.mark.parametrize('old_site', ['paris', 'rennes'], ids=['core', 'edge'])
+def test_p4_a_site_with_the_previous_glance_geo_is_upgraded(
+    lab, old_site, tmp_path, rng
+):
+    lab.code = {old_site: previous_release.unpack(tmp_path)}
+    lab.up(['paris', 'rennes'])
+    (new_site,) = lab.sites.keys() - {old_site}
+    older, newer = Client(lab, old_site, ADMIN), Client(lab, new_site, ADMIN)
+    assert runs_previous_release(older) and not runs_previous_release(newer)
+    exchange(older, newer, rng)
+    stored = [
+        evict_under_a_lease(lab, older, newer, rng),
+        evict_under_a_lease(lab, newer, older, rng),
+    ]
+    # One site is upgraded, and 0.10.0 opens the data of the other.
+    code = lab.code.pop(old_site)
+    restart(lab, old_site)
+    lab.code[new_site] = code
+    restart(lab, new_site)
+    assert runs_previous_release(newer) and not runs_previous_release(older)
+    for image, data in stored:
+        assert older.read(image).content == newer.read(image).content == data
+    evict_under_a_lease(lab, older, newer, rng)
+    evict_under_a_lease(lab, newer, older, rng)
