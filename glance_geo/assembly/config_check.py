@@ -27,7 +27,6 @@ from glance_geo.conf import (
     store_options,
     transfer_options,
 )
-from glance_geo.conf.removed_options import REMOVED_IN_0_10
 from glance_geo.core import errors
 from glance_geo.db import backends
 from glance_geo.disk import sqlite
@@ -274,12 +273,6 @@ def _unknown_options(conf: cfg.ConfigOpts, group: str) -> Iterator[str]:
     for name in parsing.unknown_options(conf, group):
         # oslo.config and glance_store register these options themselves.
         if name in ('driver', 'store_description', 'weight'):
-            continue
-        if replacement := REMOVED_IN_0_10.get(name):
-            yield (
-                f'[{group}] {name} was removed in 0.10.0, and is ignored: '
-                f'{replacement}. Remove the option'
-            )
             continue
         similar = difflib.get_close_matches(name, list(conf[group]), 1)
         advice = f'did you mean {similar[0]}?' if similar else 'remove it'

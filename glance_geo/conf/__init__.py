@@ -4,7 +4,6 @@
 - ``options``: site identity and metadata backend
 - ``agent_options``, ``limit_options``, ``placement_options``,
   ``store_options``, ``transfer_options``: the options of each component
-- ``removed_options``: the options of earlier releases, and their replacements
 - ``references``: finds options that name an unknown site or zone
 - ``location_keys``: the file of keys that sign image locations
 - ``installation``: version checks for Python, Glance and the libraries

@@ -30,7 +30,7 @@ def test_the_version_is_recorded_and_an_unknown_one_rejected(name, tmp_path):
                 file.execute('PRAGMA user_version=99')
         else:
             open_backend(url, read_only=True).close()
-            assert backend.get(KEY) is None, 'as release 0.9.0 left it'
+            assert backend.get(KEY) is None
             with futures.ThreadPoolExecutor() as pool:
                 list(pool.map(start, ['paris', 'rennes', 'nantes']))
             assert backend.get(KEY).values == (b'1',)

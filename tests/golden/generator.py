@@ -325,7 +325,7 @@ def _write(release, scratch):
 def main(arguments=None):
     """Write the files of the release that the command line names."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument('release', help='a version number, such as 0.9.0')
+    parser.add_argument('release', help='a version number, such as 0.11.0')
     version = parser.parse_args(arguments).release
     if not re.fullmatch(r'\d+\.\d+\.\d+', version):
         parser.error('the release must have the form X.Y.Z')

@@ -5,8 +5,6 @@ import time
 
 import pytest
 
-from glance_geo.core.records import codec
-from glance_geo.core.records.quarantine import UNAUTHORIZED
 from glance_geo.core.records.record import REVOKED
 
 DAY = 86_400
@@ -65,16 +63,3 @@ def test_only_new_content_opens_a_discarded_entry(rejecting):
     assert not entries(paris)
     revoke(rennes, 1.3)
     assert len(rejecting.wait_for(lambda: entries(paris))) == 1
-
-
-def test_an_audit_discards_what_0_9_0_rejected_from_a_home_site(cloud):
-    paris, _, nantes = cloud
-    image = nantes.images.create(b'data')
-    record = cloud.wait_for(lambda: paris.records.get('image', image))
-    reason = 'only the home site nantes or a core site can change the image'
-    add = paris.records.quarantine.add
-    add(UNAUTHORIZED, record.key, reason, codec.encode(record), 'nantes')
-    add(UNAUTHORIZED, 'image/other', reason, codec.encode(record), 'rennes')
-    assert len(entries(paris)) == 2
-    paris.run('audit')
-    assert [entry['peer'] for entry in entries(paris)] == ['rennes']

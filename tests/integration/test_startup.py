@@ -254,20 +254,15 @@ def test_programs_import_only_what_they_need(site, program, output, modules):
     assert not modules.intersection(result.stdout.split())
 
 
-def test_a_node_starts_with_the_data_and_options_of_0_9_0(tmp_path):
-    release = shutil.copytree(samples.ROOT / '0.9.0', tmp_path / 'release')
+def test_a_node_starts_with_the_data_and_options_of_0_10_0(tmp_path):
+    release = shutil.copytree(samples.ROOT / '0.10.0', tmp_path / 'release')
     # The sample node certificate has expired, so the old CA issues a new one.
     site = ConfiguredSite(tmp_path / 'paris', release / samples.KEYS / 'ca')
     shutil.copytree(release / 'paris', site.directory / 'data')
     site.set(listen=f'127.0.0.1:{servers.free_port()}', peers='')
-    site.set(rpc_timeout=60, project_replica_quota=9)
-    site.set('geo', geo_ipfs_publish=True)
+    site.set(rpc_timeout=60)  # Release 0.10.0 ignores this option too.
     problems = site.run('glance-geo', 'config', 'check', '-f', 'value')
-    assert sorted(re.findall(r'(\w+) was removed', problems.stdout)) == [
-        'geo_ipfs_publish',
-        'project_replica_quota',
-        'rpc_timeout',
-    ]
+    assert 'rpc_timeout is not an option' in problems.stdout
     process = preloaded.start(['glance-geo-agent', '--config-file', site.conf])
     try:
         servers.until(LocalAgent(f'{site.directory}/agent.sock').runs, 120)

@@ -65,11 +65,13 @@ RELEASES = sorted(
     key=lambda path: tuple(map(int, path.name.split('.'))),
 )
 LATEST = RELEASES[-1]
-# Later releases read the data of 0.9.0, but do not speak its peer protocol.
-each_peer_protocol = pytest.mark.parametrize(
+# The files of 0.9.0 cover only the data that a site may still store.
+each_supported_release = pytest.mark.parametrize(
     'release', RELEASES[1:], ids=lambda path: path.name, indirect=True
 )
 ADVICE = 'add golden files, as tests/data/golden/README.rst describes'
+# Fields of peer messages that release 0.10.0 sends, but never reads.
+REMOVED_FIELDS = {'differences'}
 
 
 @pytest.fixture(params=RELEASES, ids=lambda path: path.name)
@@ -101,6 +103,13 @@ def assert_includes(current, golden):
             assert_includes(*pair)
     else:
         assert current == golden
+
+
+def current_fields(message):
+    """Return a recorded message's fields, without ``REMOVED_FIELDS``."""
+    if isinstance(message, list):  # fields without names
+        return message
+    return {k: v for k, v in message.items() if k not in REMOVED_FIELDS}
 
 
 def assert_catalogue(site):
@@ -328,6 +337,7 @@ def test_p2_damaged_chunks_are_read(paris):
     assert store.damage_count() == 1
 
 
+@each_supported_release
 def test_p2_the_same_input_gets_the_same_identifiers(release, tmp_path):
     assert_includes(
         identifiers.compute(tmp_path / 'new'),
@@ -335,6 +345,7 @@ def test_p2_the_same_input_gets_the_same_identifiers(release, tmp_path):
     )
 
 
+@each_supported_release
 def test_p7_locations_keep_their_signatures(release):
     uris = load(release / 'identifiers.json')
     for uri in uris['geo location'], uris['ipfs location']:
@@ -398,7 +409,7 @@ def exchange(request, release):
     return calls.CALLS[request.param], recorded[request.param]
 
 
-@each_peer_protocol
+@each_supported_release
 def test_the_server_answers_a_recorded_request(release, paris, exchange):
     call, recorded = exchange
     link = calls.Link(release, paris)
@@ -411,28 +422,29 @@ def test_the_server_answers_a_recorded_request(release, paris, exchange):
     assert not recorded
 
 
-@each_peer_protocol
+@each_supported_release
 def test_the_client_reads_a_recorded_response(release, paris, exchange):
     call, recorded = exchange
 
     def replay(path, body):
         step = recorded.pop(0)
         assert path == step['path']
-        assert_includes(framing.unpack(body), framing.unpack(step['request']))
+        request = current_fields(framing.unpack(step['request']))
+        assert_includes(framing.unpack(body), request)
         return webob.Response(step['response'], step['status'])
 
     calls.Link(release, paris).check(call, replay)
     assert not recorded
 
 
-@each_peer_protocol
+@each_supported_release
 def test_the_recorded_pull_has_a_base_and_a_marker_position(release):
     second_page = load(release / 'peer-calls.json')['records'][1]
     request = framing.unpack(second_page['request'])
     assert all(request[field] for field in ('base', 'changed', 'marked'))
 
 
-@each_peer_protocol
+@each_supported_release
 def test_peer_messages_keep_their_fields_and_defaults(release):
     kinds = schemas.peer_messages()
     for name, (encoded, defaults) in load(
@@ -440,12 +452,15 @@ def test_peer_messages_keep_their_fields_and_defaults(release):
     ).items():
         message = messages.decode(encoded, kinds[name], name)
         assert_includes(
-            framing.unpack(messages.encode(message)), framing.unpack(encoded)
+            framing.unpack(messages.encode(message)),
+            current_fields(framing.unpack(encoded)),
         )
-        assert_includes(schemas.defaults(kinds[name]), defaults)
+        assert_includes(
+            schemas.defaults(kinds[name]), current_fields(defaults)
+        )
 
 
-@each_peer_protocol
+@each_supported_release
 def test_p2_encoded_blocks_are_decoded(release):
     base = calls.MemoryImage(samples.DELTA_BASE)
     recorded = load(release / 'encoded-blocks.json')
@@ -487,7 +502,7 @@ def test_every_route_has_a_golden_file():
 def test_every_field_of_every_peer_message_has_a_golden_file():
     recorded = load(LATEST / 'peer-messages.json')
     assert {
-        name: framing.unpack(encoded)
+        name: current_fields(framing.unpack(encoded))
         for name, (encoded, _) in recorded.items()
     } == {
         name: framing.unpack(messages.encode(schemas.sample(kind)))

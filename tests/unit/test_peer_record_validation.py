@@ -21,7 +21,6 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.messages import DigestRequest, DigestResponse
-from glance_geo.replication.rpc.vector_cache import PeerVectorCache
 from glance_geo.replication.sync.pull import pull
 from tests.property.sync import Peer
 from tests.support import audits
@@ -442,11 +441,9 @@ def test_p4_audit_accepts_only_requested_records(origin):
     } == {'the peer sent a record that was not requested'}
 
 
-def test_p4_pages_have_the_form_that_release_0_9_0_uses():
-    """That release sends another trailer unless the caller asks for deltas."""
+def test_p4_page_trailers_have_the_four_items_that_0_10_0_requires():
     known = {'paris.1': 5, 'rennes.1': 2}
     newer = known | {'paris.1': 7}
     trailer = [{'paris.1': 7}, None, None, 1]
-    assert PeerVectorCache().request(known).differences
     assert RecordPage(newer).trailer(known) == trailer
     assert validation.parse_page_trailer(trailer, known) == (newer, None, None)

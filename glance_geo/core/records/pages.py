@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, Record, Unreadable
 
-# This last item tells release 0.9.0 that a trailer's vectors are deltas.
-_DELTA_ENCODED = 1
+# Release 0.10.0 ignores a trailer's fourth item, but requires it.
+_UNUSED_ITEM = 1
 
 
 class RecordPage:
@@ -56,5 +56,5 @@ class RecordPage:
             if self.through is None
             else vectors.difference(self.through, peer_vector),
             self.marker_cursor,
-            _DELTA_ENCODED,
+            _UNUSED_ITEM,
         ]

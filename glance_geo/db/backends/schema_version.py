@@ -2,8 +2,8 @@
 """Keeps a release out of a database whose layout it does not know.
 
 A database server stores the version as an ordinary entry, which needs no
-additional permission and which release 0.9.0 ignores. A database without the
-entry has version 1. SQLite has its own version in the header of its file.
+additional permission. A database without the entry has version 1. SQLite has
+its own version in the header of its file.
 """
 
 import contextlib

@@ -95,10 +95,8 @@ class RecordAuditor:
     def check_index(self) -> IndexCheckResult:
         """Verify and repair the metadata backend's secondary indexes.
 
-        The indexes are compared with all stored records. Obsolete quarantine
-        entries of release 0.9.0 are discarded.
+        The indexes are compared with all stored records.
         """
-        self._records.quarantine.discard_misjudged()
         return index_check.check(self._backend, self)
 
     def terms_at(self, key: str, entry: Entry) -> tuple[Term, ...] | None:

@@ -234,18 +234,6 @@ class QuarantineStore:
             return
         yield from filter(self._is_pending, self.all(limit))
 
-    def discard_misjudged(self) -> None:
-        """Discard the entries in which release 0.9.0 rejected a home site.
-
-        That release does not recognize the signature of an upgraded edge home,
-        and adds an entry at every sync. An entry stays until its record has
-        been received, because the entry causes the retries.
-        """
-        for entry in self.pending():
-            reason = f'only the home site {entry.peer} '
-            if entry.reason.startswith(reason) and self._was_received(entry):
-                self.discard(entry)
-
     def _is_pending(self, entry: QuarantineEntry | None) -> bool:
         return entry is not None and not (
             entry.kind == REFUSED and self._was_received(entry)

@@ -150,8 +150,6 @@ class RecordsRequest(Message, frozen=True):
     :ivar marked: the position at which to continue the list of deletion
         markers, or None for no markers; if unset, the server decides
     :ivar attested: also send the sites' signed statements of their last write
-    :ivar differences: asks release 0.9.0 for a delta-encoded trailer; later
-        releases always send one
     """
 
     vector: Unchecked = None
@@ -161,7 +159,6 @@ class RecordsRequest(Message, frozen=True):
     address: str | None = None
     marked: Position | UnsetType | None = UNSET
     attested: bool = False
-    differences: bool = False
 
 
 class StatesRequest(Message, frozen=True):

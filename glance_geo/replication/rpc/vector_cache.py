@@ -39,7 +39,7 @@ class PeerVectorCache:
         """
         base = self.vector
         if base is None:
-            return RecordsRequest(vector, differences=True)
+            return RecordsRequest(vector)
         before, digest = self._digested
         if before != base:
             digest = vectors.digest(base)
