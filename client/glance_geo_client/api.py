@@ -14,7 +14,10 @@ from glance_geo_client import errors
 Document = dict[str, Any]
 
 IMAGE_ID = r'[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}'
-_VERSION_HEADER, _VERSION = 'OpenStack-API-Version', 'image-geo 1.0'
+# The microversion header. Only a site that serves /v2/geo returns it.
+_VERSION_HEADER = 'OpenStack-API-Version'
+# The service and the microversion that this client requests.
+_VERSION = 'image-geo 1.0'
 _PAGE = 1000
 _MESSAGE_LENGTH = 1000
 

@@ -6,7 +6,12 @@ from typing import Any
 
 from cliff import columns
 
-_RED, _GREEN, _YELLOW = 31, 32, 33
+# ANSI colour of a failure.
+_RED = 31
+# ANSI colour of a healthy state.
+_GREEN = 32
+# ANSI colour of a transient or doubtful state.
+_YELLOW = 33
 _COLOURS = {
     **dict.fromkeys(('alive', 'complete', 'shard'), _GREEN),
     **dict.fromkeys(

@@ -16,11 +16,14 @@ LOG = logging.getLogger(__name__)
 
 _REQUEST_BLOCKS = 1024 * 1024 // BLOCK
 _PREFETCH_REQUESTS = 6
-# A boot often reads near an earlier read. These sizes suit a Debian boot on
-# links of 20 to 100 Mbit/s with a round-trip time of 100 ms.
-_BEHIND, _MIN_AHEAD, _MAX_AHEAD = (
-    n * 1024 // BLOCK for n in (512, 1024, 4096)
-)
+# A boot often reads near an earlier read. The next three sizes, in blocks,
+# suit a Debian boot on links of 20 to 100 Mbit/s with a round-trip time of 100
+# ms. This much is fetched before a cache miss.
+_BEHIND = 512 * 1024 // BLOCK
+# The read-ahead after a single read.
+_MIN_AHEAD = 1024 * 1024 // BLOCK
+# The read-ahead grows with a sequential read, up to this size.
+_MAX_AHEAD = 4096 * 1024 // BLOCK
 _READ_AHEAD_REQUESTS = 4
 _RETRY_SECONDS = 1.0
 

@@ -33,8 +33,10 @@ from glance_geo_boot.lazy_base import LazyBase, write_durably
 LOG = logging.getLogger('glance_geo_boot.loader')
 
 _POLL_SECONDS = 0.02
-# The download starts when the guests pause, or at the latest after the limit.
-_QUIET_SECONDS, _MAX_BOOT_SECONDS = 10, 120
+# The download starts when the guests have not read for this long.
+_QUIET_SECONDS = 10
+# The download starts after this time even if the guests still read.
+_MAX_BOOT_SECONDS = 120
 _HEAD_BYTES = 256 * 1024  # What the format inspector reads.
 
 

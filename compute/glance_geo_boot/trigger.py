@@ -17,7 +17,10 @@ import inotify_simple
 
 from glance_geo_boot.lazy_base import base_name
 
-_OPEN, _ATTRIB = inotify_simple.flags.OPEN, inotify_simple.flags.ATTRIB
+# The inotify event for a process that opens the file.
+_OPEN = inotify_simple.flags.OPEN
+# The inotify event for a change of the file's times, mode or link count.
+_ATTRIB = inotify_simple.flags.ATTRIB
 
 
 @dataclasses.dataclass(frozen=True)

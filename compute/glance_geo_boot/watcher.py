@@ -25,7 +25,10 @@ from glance_geo_boot.watchdog import Watchdog
 
 LOG = logging.getLogger(__name__)
 
-_IDLE_SECONDS, _BUSY_SECONDS = 1.0, 0.02
+# The interval of supervision, and of polling while no setup is running.
+_IDLE_SECONDS = 1.0
+# The polling interval during a setup, for which a boot is waiting.
+_BUSY_SECONDS = 0.02
 _PAUSE_SECONDS = 300
 """For how long an image is not offered after a failed setup."""
 

@@ -6,7 +6,9 @@ import shutil
 
 _ERASE_LINES = '\x1b[{}F\x1b[J'
 # A wrapped line would take two rows, and the next frame would start too low.
-_DISABLE_WRAP, _ENABLE_WRAP = '\x1b[?7l', '\x1b[?7h'
+_DISABLE_WRAP = '\x1b[?7l'
+# Restores the terminal's default after each frame.
+_ENABLE_WRAP = '\x1b[?7h'
 
 
 class Screen:

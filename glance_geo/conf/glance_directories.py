@@ -5,7 +5,10 @@ from __future__ import annotations
 
 from oslo_config import cfg
 
-_STAGING, _STAGED_IN = 'os_glance_staging_store', 'filesystem_store_datadir'
+# The configuration section of Glance's staging store.
+_STAGING = 'os_glance_staging_store'
+# The option of that section that names the staging directory.
+_STAGED_IN = 'filesystem_store_datadir'
 _CACHED_IN = 'image_cache_dir'
 
 

@@ -12,9 +12,10 @@ from glance_geo.disk import ownership
 
 LOG = logging.getLogger(__name__)
 
-# With any other exit status, these servers restart their workers for ever.
-# uWSGI does so even with this status, unless need-app is set.
-_GUNICORN_CODE, _UWSGI_CODE = 3, 22
+# With any other exit status, Gunicorn restarts its workers for ever.
+_GUNICORN_CODE = 3
+# The same for uWSGI, which stops only if need-app is also set.
+_UWSGI_CODE = 22
 _COMMAND = 'glance-geo'
 """The name of the command-line tool, and the prefix of all program names."""
 CONFIG_CHECK = f'{_COMMAND} config check'

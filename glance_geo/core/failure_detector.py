@@ -21,9 +21,10 @@ GRACE_SECONDS = 10.0
 """Seconds without a response that are tolerated. An agent restart takes less
 time.
 """
-# The fraction of requests that a good link loses, and that the worst usable
-# link loses.
-_MIN_LOSS_RATE, _MAX_LOSS_RATE = 0.001, 0.3
+# The fraction of requests that a good link loses.
+_MIN_LOSS_RATE = 0.001
+# The fraction of requests that the worst usable link loses.
+_MAX_LOSS_RATE = 0.3
 _LEARNING_RATE = 1 / 256
 # The target rate of false suspicions caused by packet loss is one in this
 # many.

@@ -20,8 +20,10 @@ from glance_geo.core import errors
 
 Section = TypeVar('Section')
 
-METADATA_BACKEND, CHUNK_STORE = 'metadata backend', 'chunk store'
-"""The keys of ``AgentStatus.write_errors``."""
+METADATA_BACKEND = 'metadata backend'
+"""The key in ``AgentStatus.write_errors`` for failed writes of records."""
+CHUNK_STORE = 'chunk store'
+"""The key in ``AgentStatus.write_errors`` for failed writes of image data."""
 
 _OMIT_NONE = 'omit_none'
 

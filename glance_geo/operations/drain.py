@@ -19,7 +19,9 @@ from glance_geo.replication.rpc.messages import Empty
 
 _POLL_SECONDS = 0.5
 # Other sites may not have learned of the latest handoffs yet.
-_MAX_ATTEMPTS, _RETRY_SECONDS = 10, 2.0
+_MAX_ATTEMPTS = 10
+# The delay between attempts, in which the handoffs are replicated.
+_RETRY_SECONDS = 2.0
 
 
 @dataclasses.dataclass(frozen=True)

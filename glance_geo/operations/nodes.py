@@ -19,8 +19,11 @@ from glance_geo.operations import agents, store_identity
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.cluster.retirement import SoleReplica
 
-# The agent notices a removal at its next heartbeat, within 10 seconds.
-_POLLS, _POLL_SECONDS = 60, 0.5
+# The agent notices a removal at its next heartbeat, within 10 seconds. This
+# many polls wait three times as long.
+_POLLS = 60
+# The delay between two polls.
+_POLL_SECONDS = 0.5
 
 
 @dataclasses.dataclass(frozen=True)

@@ -26,7 +26,10 @@ from glance_geo.store.chunks.rebuild import IndexRebuildResult
 
 # Number of chunks that a repair requests from the agent at a time.
 _BATCH = 128
-_FOUND, _REPAIRED = 'found', 'repaired'
+# The state of a problem for which no repair was attempted.
+_FOUND = 'found'
+# The state of a problem that was repaired.
+_REPAIRED = 'repaired'
 
 
 @dataclasses.dataclass(frozen=True)

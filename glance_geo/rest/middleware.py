@@ -19,7 +19,10 @@ from glance_geo.rest.errors import ApiError
 from glance_geo.rest.glance_images import GlanceImages
 from glance_geo.rest.schemas import Schema
 
-_VERSION_HEADER, _SERVICE = 'OpenStack-API-Version', 'image-geo'
+# The header in which OpenStack APIs negotiate a microversion.
+_VERSION_HEADER = 'OpenStack-API-Version'
+# The name of this API in that header.
+_SERVICE = 'image-geo'
 _BODY_MAXIMUM = 256 * 1024
 _FLAGS = {'true': True, 'false': False}
 

@@ -7,7 +7,10 @@ from typing import Any
 
 Schema = dict[str, Any]
 
-LIMIT, LIMIT_MAXIMUM = 100, 1000
+LIMIT = 100
+"""The number of items per page if the request sets no limit."""
+LIMIT_MAXIMUM = 1000
+"""The largest limit that a request may set, which bounds a response."""
 
 
 def text(description: str, **rules: Any) -> Schema:

@@ -21,10 +21,15 @@ from glance_geo_boot.glance import MARK, PROFILE
 from tests.consumers.nova_host import PYTHON, run_nova
 from tests.support.labs import Client, processes, serve
 
-SIZE, STEP = 64 << 20, 4 << 20
+# The size of the guest's disk in bytes.
+SIZE = 64 << 20
+# The distance in bytes between the guest's reads.
+STEP = 4 << 20
 OFFSETS = range(SIZE - STEP, 0, -STEP)
 """The offsets that the guest reads, from the end of the disk to its start."""
-SLOW, FAST = '300K', '1000M'
+# A bandwidth limit at which the boot ends before the download.
+SLOW = '300K'
+FAST = '1000M'
 PROGRAMS = 'fusermount3', 'qemu-storage-daemon', 'libvirtd', 'as', 'objcopy'
 
 pytestmark = [

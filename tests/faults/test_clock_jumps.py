@@ -10,7 +10,9 @@ from glance_geo.core.records import observed_time
 from glance_geo.core.roles import Role
 from glance_geo.replication.cluster import membership
 
-MINUTE, HOUR, DAY = 60, 3600, 86_400
+MINUTE = 60
+HOUR = 3600
+DAY = 86_400
 DATA = bytes(range(256)) * 400
 FAST = {'gc_interval': 20, 'tombstone_gc_interval': 20}
 # The count is stored every 8.64 seconds.

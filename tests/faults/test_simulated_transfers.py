@@ -30,9 +30,10 @@ from tests.support.packs import problems
 
 _RATE = 500_000
 _DEADLINE_SECONDS = 300
-# The bytes that may be sent twice without a fault, and for each fault, as a
-# fraction of the image. A fault may repeat the requests that were in flight.
-_OVERHEAD, _RETRANSMIT_FRACTION = 0.15, 0.5
+# The fraction of the image that may be sent twice without a fault.
+_OVERHEAD = 0.15
+# The same for each fault, which may repeat the requests in flight.
+_RETRANSMIT_FRACTION = 0.5
 
 
 @dataclasses.dataclass

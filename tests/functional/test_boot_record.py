@@ -21,7 +21,9 @@ pytestmark = pytest.mark.skipif(
     or not all(map(shutil.which, ('fusermount3', 'qemu-system-x86_64'))),
     reason='needs /dev/fuse, fuse3 and qemu-system-x86',
 )
-START, LENGTH = 2 << 20, 1 << 20
+# The offset in bytes of the range that the guest reads.
+START = 2 << 20
+LENGTH = 1 << 20
 # A boot sector is a far quicker guest than Linux.
 CODE = bytes.fromhex(
     '31c0 8ed8 b92000'  # Repeat 32 times:

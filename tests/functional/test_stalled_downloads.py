@@ -12,7 +12,9 @@ from tests.support.labs import Client, Stores, serve, wait
 
 MIB = 1 << 20
 # The lab's glance-api has one process with eight threads.
-THREADS, LIMIT = 8, 4
+THREADS = 8
+# The downloads that may stall at a time.
+LIMIT = 4
 DEADLINE = 100
 
 

@@ -17,9 +17,14 @@ from glance_geo.core import topology
 
 ROOT = Path(__file__).parents[1] / 'data' / 'golden'
 KEYS = 'throwaway-test-keys'
-IMAGE, UPDATED, QUEUED, DELETED, PURGED, TASK, ALSO_PURGED = (
-    f'00000000-0000-4000-8000-{number:012d}' for number in range(1, 8)
-)
+_ID = '00000000-0000-4000-8000-{:012d}'
+IMAGE = _ID.format(1)
+UPDATED = _ID.format(2)
+QUEUED = _ID.format(3)
+DELETED = _ID.format(4)
+PURGED = _ID.format(5)
+TASK = _ID.format(6)
+ALSO_PURGED = _ID.format(7)
 CID = 'bafkreihdwdcefgh4dqkjv67uzcmw7ojee6xedzdetojuzjevtenxquvyku'
 NONCE = '0' * 16
 CACHE_NODE = 'http://paris.example:9292'

@@ -12,7 +12,8 @@ from glance_geo.db.records.limits import WriteLimiter
 from tests.histories.world import World, user
 from tests.support.stored_records import digest_of
 
-GREEDY, MODEST = 'greedy', 'modest'
+GREEDY = 'greedy'
+MODEST = 'modest'
 NAMESPACE = 'N'
 SITES = ('paris', 'rennes', 'nantes')
 UNBOUNDED = limits.MetadataLimits(1 << 40, 1 << 40, 0)

@@ -26,7 +26,10 @@ from glance_geo.store.ipfs.rpc import NodeRPC
 from tests.support.stale_proxy import StaleProxy
 
 POOLED = 3
-PIECE, PIECES = 1 << 20, 20  # more than buffers hold
+# Bytes.
+PIECE = 1 << 20
+# Together, the pieces are larger than the socket buffers.
+PIECES = 20
 
 
 class Application:

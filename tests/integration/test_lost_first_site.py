@@ -12,7 +12,8 @@ from glance_geo.replication.pki import ca
 from tests.support import documents
 from tests.support.membership import bootstrap
 
-WITH_COPY, WITHOUT_COPY = 'With a copy of the CA', 'Without a copy of the CA'
+WITH_COPY = 'With a copy of the CA'
+WITHOUT_COPY = 'Without a copy of the CA'
 
 
 class Operator:

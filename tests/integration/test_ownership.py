@@ -18,7 +18,8 @@ from tests.support.chunks import IMAGE
 from tests.support.membership import bootstrap
 from tests.support.migrations import command
 
-USER, GROUP = 12345, 23456
+USER = 12345
+GROUP = 23456
 as_root = pytest.mark.skipif(
     os.geteuid() != 0,
     reason='only root can give files away: run the tests as root',

@@ -23,9 +23,11 @@ from tests.support.locations import FILE, GEO, location
 from tests.support.membership import bootstrap, reachable, readmit
 
 HTTP = 'https://images.example/x.img'
-# Locations as (URL, site of a site-local store), the chunks out of 3 that each
-# site reports, and whether the image is lost with its home nantes.
-SHARED, LOCAL = (GEO, None), (FILE, 'nantes')
+# Locations as (URL, site of a site-local store).
+SHARED = (GEO, None)
+LOCAL = (FILE, 'nantes')
+# The locations, the chunks out of 3 that each site reports, and whether the
+# image is lost with its home nantes.
 CASES = {
     'never reported': ([SHARED], {}, True),
     'complete only there': ([SHARED], {'nantes': 3}, True),

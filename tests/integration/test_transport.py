@@ -28,7 +28,10 @@ METADATA = SimpleNamespace(path='/metadata', pool=PeerPool.METADATA)
 DATA = SimpleNamespace(path='/data', pool=PeerPool.DATA)
 HEAD = malicious_servers.OK + b'content-length: %d\r\n\r\n'
 HELLO = HEAD % 5 + b'hello'
-SO_ATTACH_FILTER, BPF_RETURN = 26, 6
+# The Linux socket option that attaches a BPF program.
+SO_ATTACH_FILTER = 26
+# The BPF instruction that returns a constant.
+BPF_RETURN = 6
 
 
 def drop_packets(sock):

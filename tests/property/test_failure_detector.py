@@ -11,9 +11,12 @@ import pytest
 
 from glance_geo.core.failure_detector import FailureDetector
 
-# The agent's defaults in seconds: the sync interval, the retry interval for an
-# unresponsive peer, and the request timeout.
-_EXCHANGE, _RETRY, _TIMEOUT = 10.0, 2.0, 10.0
+# The agent's default sync interval in seconds.
+_EXCHANGE = 10.0
+# Its retry interval for an unresponsive peer, in seconds.
+_RETRY = 2.0
+# Its request timeout in seconds.
+_TIMEOUT = 10.0
 _HOUR = 3600.0
 
 

@@ -21,11 +21,17 @@ from glance_geo.core.transfer.schedule import (
 )
 
 FIRST = blocks.number_of(blocks.FIRST_CHUNK_LIST, 0)
-# The documented limits: connections to one node, and requests of a node.
-MAX_CONNECTIONS, MAX_REQUESTS = 16, 52
+# The documented limit on the connections to one node.
+MAX_CONNECTIONS = 16
+# The documented limit on the requests of a node.
+MAX_REQUESTS = 52
 # No request counts as late or stalled before this many seconds.
 OVERDUE_SECONDS = 0.5
-TIMEOUT, POLL_SECONDS, RTT = 30, 0.25, 0.05
+# Seconds after which a request fails.
+TIMEOUT = 30
+POLL_SECONDS = 0.25
+# Seconds.
+RTT = 0.05
 
 
 def chunks_of(numbers, image='image', count=2):

@@ -19,7 +19,9 @@ from glance_geo.core.transfer.token_bucket import (
 )
 from tests.support import seeds
 
-NODE, PARIS, RENNES = 'node', 'paris', 'rennes'
+NODE = 'node'
+PARIS = 'paris'
+RENNES = 'rennes'
 LINKS = (PARIS, RENNES)
 STEP = 0.05
 

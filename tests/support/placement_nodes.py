@@ -10,7 +10,8 @@ from glance_geo.replication.placement.health import ReplicaHealthMonitor
 from tests.support.peers import peer_table
 from tests.support.report_helpers import watch
 
-MINUTE, DAY = 60, 86_400
+MINUTE = 60
+DAY = 86_400
 
 
 class PlacementNode:

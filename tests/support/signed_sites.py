@@ -23,7 +23,8 @@ from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.record_keys import FileRecordKeys
 from glance_geo.replication.sync.pull import RecordIngester
 
-CORES, EDGES = ('paris', 'lille'), ('rennes', 'nantes', 'lyon')
+CORES = ('paris', 'lille')
+EDGES = ('rennes', 'nantes', 'lyon')
 STOLEN = 'lyon'
 HONEST = ('paris', 'lille', 'rennes', 'nantes')
 TRASH_DAYS = 7

@@ -13,7 +13,8 @@ from prometheus_client import ProcessCollector
 from glance_geo.replication.monitoring import metrics
 
 ROOT = Path(__file__).resolve().parents[2]
-DOCS, RULES = ROOT / 'doc' / 'source', ROOT / 'etc' / 'prometheus'
+DOCS = ROOT / 'doc' / 'source'
+RULES = ROOT / 'etc' / 'prometheus'
 (GROUP,) = yaml.safe_load((RULES / 'alerts.yml').read_text())['groups']
 LABELS = {
     family.full_name: {'site', *family.labels} for family in metrics.FAMILIES

@@ -18,7 +18,8 @@ from glance_geo.replication.sync.attestation import (
     LatestWrite,
 )
 
-FIRST, SECOND = 'rennes.1-0123456789ab', 'rennes.2-0123456789ab'
+FIRST = 'rennes.1-0123456789ab'
+SECOND = 'rennes.2-0123456789ab'
 
 
 @pytest.fixture(scope='module')

@@ -14,9 +14,10 @@ store = chunks.store  # a fixture
 
 BLOCK = bytes(100_000)
 LIMIT = 350_000
-FIRST, SECOND, THIRD, FOURTH = (
-    (ImageData(image, bytes(32)), None) for image in 'abcd'
-)
+FIRST = ImageData('a', bytes(32)), None
+SECOND = ImageData('b', bytes(32)), None
+THIRD = ImageData('c', bytes(32)), None
+FOURTH = ImageData('d', bytes(32)), None
 
 
 @pytest.fixture

@@ -8,7 +8,8 @@ import pytest
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.sync import peer_sync
 
-A, B = 'paris.0123456789ab', 'nantes.0123456789ab'
+A = 'paris.0123456789ab'
+B = 'nantes.0123456789ab'
 
 
 @pytest.mark.parametrize(

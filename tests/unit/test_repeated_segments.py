@@ -20,7 +20,8 @@ from tests.support.chunks import IMAGE
 store = chunks.store  # a fixture
 
 TIMES = 10_000
-HERE, AWAY = b'some bytes', b'others'
+HERE = b'some bytes'
+AWAY = b'others'
 
 
 def stored(store):

@@ -22,7 +22,9 @@ from glance_geo.replication.runtime.backoff import Backoff
 
 LARGE = fetch_order.LARGE_BYTES + 1
 IMAGES = [f'11111111-2222-3333-4444-{n:012}' for n in range(8)]
-A, B, C = IMAGES[:3]
+A = IMAGES[0]
+B = IMAGES[1]
+C = IMAGES[2]
 
 
 class Node(ReplicaBackend):

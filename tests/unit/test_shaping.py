@@ -10,7 +10,9 @@ from geolab.shaping import Direction, Shape
 
 SEGMENT = 1448
 HEADERS = 52  # IP, and TCP with timestamps
-FIN_PSH_ACK, ACK = 0x19, 0x10
+# TCP flags.
+FIN_PSH_ACK = 0x19
+ACK = 0x10
 
 
 def word_sum(data):

@@ -32,7 +32,8 @@ from tests.unit.test_eviction_interleavings import (
 SITES = ('paris', 'rennes', 'nantes')
 
 
-BEFORE, AFTER = ('paris', 'rennes'), ('paris', 'nantes')
+BEFORE = ('paris', 'rennes')
+AFTER = ('paris', 'nantes')
 
 
 def _some_chunks():

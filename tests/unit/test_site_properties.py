@@ -19,7 +19,8 @@ from tests.support.callers import ADMIN
 from tests.support.conflicts import ID, merge_all
 from tests.support.locations import FILE, GEO, create, location, urls
 
-LOCK, HOST = 'os_glance_import_task', 'os_glance_stage_host'
+LOCK = 'os_glance_import_task'
+HOST = 'os_glance_stage_host'
 
 
 sites = conflicts.sites  # a fixture

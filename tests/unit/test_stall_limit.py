@@ -13,7 +13,11 @@ from glance_geo.core.transfer.silence import Silence
 from glance_geo.store import stall_limit
 from glance_geo.store.stall_limit import StallLimit
 
-LIMIT, DOWNLOADS, DEADLINE = 4, 12, 60
+# The downloads that may stall at a time.
+LIMIT = 4
+DOWNLOADS = 12
+# Seconds.
+DEADLINE = 60
 
 
 class Link:

@@ -27,7 +27,12 @@ from benchlib import Unavailable, bootdisk
 from glance_geo_boot import profile
 from glance_geo_boot.glance import PROFILE, Glance, Image
 
-DOWNLOAD, LAZY, PROFILED = 'download first', 'no profile', 'with profile'
+# The mode that downloads the image before the boot.
+DOWNLOAD = 'download first'
+# The mode that boots lazily without a boot profile.
+LAZY = 'no profile'
+# The mode that boots lazily with a boot profile.
+PROFILED = 'with profile'
 _GUEST_SECONDS = 10.0
 _TIMEOUT_SECONDS = 1800
 

@@ -12,7 +12,10 @@ from benchlib import Unavailable, storeinputs
 from glance_geo_boot import record
 
 _FIRST_STAGE = Path('/usr/lib/grub/i386-pc/boot.img')
-_SECTOR, _START = 512, 2048
+# Bytes per sector.
+_SECTOR = 512
+# The first sector of the partition. GRUB is stored before it.
+_START = 2048
 _MENU = """\
 set root=(hd0,msdos1)
 linux /vmlinuz root=/dev/vda1 console=ttyS0 quiet no_timer_check \

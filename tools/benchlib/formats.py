@@ -59,12 +59,20 @@ _STORE_DIRECTORIES = {'geo': 'chunks', 'file': 'files'}
 _DEBIAN = 'bookworm-cloud', 'bookworm-rebuilt'
 _UNSHAPED = 'unshaped'
 _LOCAL_ROUNDS = 5
-_BURST_READERS, _BURST_ROUNDS = 8, 3
+# The concurrent downloads of one burst.
+_BURST_READERS = 8
+# The number of bursts that are timed.
+_BURST_ROUNDS = 3
 _TIMEOUT_SECONDS = 600
 # An agent checks its store and contacts its peers after it has started.
 _STARTUP_SECONDS = 2
 _PARTS = 'local', 'first', 'update', 'cold', 'range'
-_RANGE_BYTES, _RANGES, _RANGES_AFTER_SECONDS = 64 * 1024, 9, 5
+# The size of a range that is read during a download.
+_RANGE_BYTES = 64 * 1024
+# The number of ranges that are timed.
+_RANGES = 9
+# The delay before the first range, in which the download fills the link.
+_RANGES_AFTER_SECONDS = 5
 _COLUMNS = {
     'seconds': 'first s',
     'stock_seconds': 'stock s',

@@ -32,18 +32,28 @@ from benchlib.samples import CACHE, CENTRAL, GEO, RSYNC
 
 Values = Iterator[tuple[str, str, str, float]]
 
-LATENCY, AVAILABLE = 'Request, ms', 'Operations that succeed, of 6'
-FIRST_SECONDS, FIRST_MB = 'First image, s', 'First image, MB'
-UPDATE_SECONDS, UPDATE_MB = 'Update, s', 'Update, MB'
-ROLLOUT_SECONDS, ROLLOUT_MB = 'Slowest site, s', 'Sent by the core, MB'
+# The names of the measurements, as the report shows them.
+LATENCY = 'Request, ms'
+AVAILABLE = 'Operations that succeed, of 6'
+FIRST_SECONDS = 'First image, s'
+FIRST_MB = 'First image, MB'
+UPDATE_SECONDS = 'Update, s'
+UPDATE_MB = 'Update, MB'
+ROLLOUT_SECONDS = 'Slowest site, s'
+ROLLOUT_MB = 'Sent by the core, MB'
 _SECOND_READ = 'Second download, s'
-_CATALOGUE, _ROUNDS = 50, 3
+# The number of images that exist before requests are timed.
+_CATALOGUE = 50
+# How often each kind of request is timed.
+_ROUNDS = 3
 _PARTITION_TIMEOUT = 10
 # Longer than the default peer_timeout, so that the agents notice the outage.
 _PARTITION_SECONDS = 15
 _SYNC_INTERVAL = 10
 # By default, Glance accepts HTTP locations only on ports 80 and 443.
-_WEB_PORT, _RSYNC_PORT = 80, 873
+_WEB_PORT = 80
+# The standard port of the rsync daemon.
+_RSYNC_PORT = 873
 
 
 def _concurrently(work: Callable[[Any], Any], items: Sequence) -> list:

@@ -15,7 +15,10 @@ from benchlib import backends, population
 from benchlib.backends import SQL
 from benchlib.helper import Helper
 
-_OURS, _REDIS = 'geo-sqlite', 'geo-redis'
+# The backend that is compared with the others.
+_OURS = 'geo-sqlite'
+# The backend that is the reference for concurrent writes.
+_REDIS = 'geo-redis'
 _IMAGES = 1000
 _TIMES = ('p50', 'p95', 'p99', 'max')
 

@@ -29,9 +29,20 @@ from pathlib import Path
 from geolab.shaping import Direction, Shape
 
 TUN = '/dev/net/tun'
-_SET_INTERFACE, _SET_OFFLOAD = 0x400454CA, 0x400454D0
-_TUN, _NO_INFORMATION, _VIRTIO_HEADER = 0x0001, 0x1000, 0x4000
-_CHECKSUMS, _TCP_SEGMENTS = 0x01, 0x02
+# The ioctl TUNSETIFF, from linux/if_tun.h like the values below.
+_SET_INTERFACE = 0x400454CA
+# The ioctl TUNSETOFFLOAD.
+_SET_OFFLOAD = 0x400454D0
+# IFF_TUN: the device carries IP packets.
+_TUN = 0x0001
+# IFF_NO_PI: packets have no protocol prefix.
+_NO_INFORMATION = 0x1000
+# IFF_VNET_HDR: packets start with a virtio header.
+_VIRTIO_HEADER = 0x4000
+# TUN_F_CSUM: packets may have partial checksums.
+_CHECKSUMS = 0x01
+# TUN_F_TSO4: a packet may hold several TCP segments.
+_TCP_SEGMENTS = 0x02
 _LARGEST = 65535 + 10
 # Maximum packets read from one device before the others are served.
 _TURN = 32

@@ -27,7 +27,12 @@ _PROGRAMS = {
     'qemu-img': 'qemu-utils',
     'qemu-system-x86_64': 'qemu-system-x86',
 }
-_SECTOR, _START, _SIZE = 512, 1 << 20, 64 << 20
+# Bytes per sector.
+_SECTOR = 512
+# The offset of the partition in bytes.
+_START = 1 << 20
+# The size of the disk in bytes.
+_SIZE = 64 << 20
 # In the order of their dependencies.
 _MODULES = (
     'virtio_ring virtio virtio_pci_legacy_dev virtio_pci_modern_dev '

@@ -23,7 +23,11 @@ from geolab import accounts, apart, planning, processes
 from geolab.processes import LabError
 
 ROLE = 'keystone'
-CENTRAL, PER_SITE = MODES = 'central', 'per-site'
+# The mode in which all sites use the first site's Keystone.
+CENTRAL = 'central'
+# The mode in which each site runs a Keystone.
+PER_SITE = 'per-site'
+MODES = CENTRAL, PER_SITE
 LIMITS_ON = 'use_keystone_limits = true'
 _PORT = 5000
 

@@ -13,7 +13,10 @@ _REDIS_PORT = 6379
 _COCKROACH_PORTS = 26257, 8080
 _AGENT_PORT = 9494
 _API_PORT = 9292
-_IPFS_PORT, _SWARM_PORT = 5001, 4001
+# Kubo's default port for its API.
+_IPFS_PORT = 5001
+# Kubo's default port for its peers.
+_SWARM_PORT = 4001
 
 PORTS = range(20000, 32000)
 """Below the kernel's ephemeral port range, so that an outgoing connection

@@ -14,9 +14,19 @@ _VIRTIO = struct.Struct('=BBHHHH')
 _HEADER = _VIRTIO.size
 _SHORT = struct.Struct('!H')
 _LONG = struct.Struct('!I')
-_TCP_SEQUENCE, _TCP_LENGTH, _TCP_FLAGS, _TCP_CHECKSUM = 4, 12, 13, 16
-_IP_LENGTH, _IP_ID, _IP_CHECKSUM = 2, 4, 10
-_FIN_PSH, _CWR = 0x09, 0x80
+# Offsets of fields in the TCP header, in bytes.
+_TCP_SEQUENCE = 4
+_TCP_LENGTH = 12
+_TCP_FLAGS = 13
+_TCP_CHECKSUM = 16
+# Offsets of fields in the IPv4 header, in bytes.
+_IP_LENGTH = 2
+_IP_ID = 4
+_IP_CHECKSUM = 10
+# The TCP flags that only the last segment keeps.
+_FIN_PSH = 0x09
+# The TCP flag that only the first segment keeps.
+_CWR = 0x80
 
 
 def measure(packet: bytes) -> tuple[int, int]:

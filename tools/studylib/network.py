@@ -25,8 +25,10 @@ from studylib.clock import Clock
 
 Server = Callable[[webob.Request], webob.Response]
 
-# One-way delays: per unit of distance on the map, and the minimum.
-_FAR_SECONDS, _NEAR_SECONDS = 0.060, 0.001
+# The one-way delay per unit of distance on the map.
+_FAR_SECONDS = 0.060
+# The minimum one-way delay.
+_NEAR_SECONDS = 0.001
 _BYTES_PER_SECOND = 100e6 / 8
 # How long agents keep an idle connection open.
 _IDLE_CONNECTION_SECONDS = 60.0

@@ -8,8 +8,10 @@ with IPv4 and mutual TLS 1.3.
 HANDSHAKE = (1936, 3116)
 _ADDED = {'/v1/hint': (291, 138)}
 _OTHERS = (295, 190)
-# A longer body takes more packets.
-_SEGMENT, _HEADERS = 1448, 52
+# The payload of a TCP packet in bytes. A longer body takes more packets.
+_SEGMENT = 1448
+# The bytes of IP and TCP headers in each packet.
+_HEADERS = 52
 
 
 def exchange(

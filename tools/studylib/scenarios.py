@@ -20,8 +20,10 @@ _FAULT_SECONDS = 60.0
 _CONVERGENCE_SECONDS = 600.0
 # Too short for the other nodes of a site to notice that a node has resumed.
 _MOMENT_SECONDS = 0.1
-# Cumulative shares of creations and updates. The other writes are deletions.
-_NEW, _CHANGED = 0.5, 0.9
+# The share of writes that are creations.
+_NEW = 0.5
+# The share of creations and updates together. The rest are deletions.
+_CHANGED = 0.9
 
 
 class Writers:

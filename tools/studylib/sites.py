@@ -28,8 +28,10 @@ from studylib.layers import LayeredBackend
 from studylib.network import Network, SimulatedTransport, nodes_of
 from studylib.records import SimulatedRecords
 
-# The sizes of real certificates and signatures.
-_CERTIFICATE_BYTES, _SIGNATURE_BYTES = 480, 71
+# The size of a real certificate.
+_CERTIFICATE_BYTES = 480
+# The size of a real signature.
+_SIGNATURE_BYTES = 71
 
 
 class SimulatedSigner(Signer):

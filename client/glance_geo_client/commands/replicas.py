@@ -32,7 +32,9 @@ _OUTAGE_TIMEOUT = 60.0
 """Seconds for which ``--watch`` keeps polling an unavailable site."""
 _ERASE = '\x1b[{}F\x1b[J'
 # Disable line wrapping, because a wrapped line would not be erased completely.
-_NO_WRAP, _WRAP = '\x1b[?7l', '\x1b[?7h'
+_NO_WRAP = '\x1b[?7l'
+# Enable line wrapping again.
+_WRAP = '\x1b[?7h'
 
 
 def _changed_lines(before, now):

@@ -10,7 +10,10 @@ from glance_geo_client import api, cells, errors, terminal
 from glance_geo_client.scope import merge
 from glance_geo_client.scope.sites import Sites, run_parallel
 
-_MIN_BACKOFF, _MAX_BACKOFF = 0.1, 1.0
+# Seconds before the sites are polled again. The delay doubles each time.
+_MIN_BACKOFF = 0.1
+# The longest delay in seconds, so that the wait ends soon after replication.
+_MAX_BACKOFF = 1.0
 _WITH_DATA = ('active', 'deactivated')
 
 

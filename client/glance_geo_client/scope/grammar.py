@@ -20,7 +20,12 @@ import os_service_types
 
 from glance_geo_client import errors
 
-ALL, FIRST, SPREAD = '&', '|', '%'
+ALL = '&'
+"""Run the command at both operands."""
+FIRST = '|'
+"""Run the command at the right operand only if the left one fails."""
+SPREAD = '%'
+"""Like ``ALL``, but ``image create`` spreads the data over the sites."""
 _OPERATORS = {'&': ALL, '|': FIRST, '||': FIRST, '%': SPREAD}
 _NAME = r'[\w.:*?\[\]!-]+'
 _TOKEN = re.compile(rf'{_NAME}|\|\||\S')

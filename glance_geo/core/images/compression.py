@@ -13,8 +13,10 @@ from glance_geo.core import errors
 from glance_geo.core.images.chunker import Data
 from glance_geo.core.images.manifest import name_of
 
-RAW, ZSTD = 0, 1
-"""Codecs."""
+RAW = 0
+"""The codec of a chunk that is stored uncompressed."""
+ZSTD = 1
+"""The codec of a chunk that is compressed with Zstandard."""
 
 # A chunk is stored uncompressed unless it shrinks below this ratio.
 _MAX_RATIO = 0.94

@@ -17,7 +17,10 @@ from array import array
 from collections.abc import Callable, Iterable, Iterator
 from typing import NamedTuple
 
-MIN_CLUSTER_BITS, MAX_CLUSTER_BITS = 9, 21
+MIN_CLUSTER_BITS = 9
+"""The smallest cluster that the format allows has 512 bytes."""
+MAX_CLUSTER_BITS = 21
+"""The largest cluster that QEMU supports has 2 MiB."""
 MAX_RUN_BYTES = 1 << MAX_CLUSTER_BITS
 """The maximum size of a run of clusters, both in the file and inflated."""
 MAX_RUNS = 1 << 17
@@ -38,13 +41,21 @@ _MAGIC = b'QFI\xfb'
 _HEADER = struct.Struct('>4sI12xI8xIIQ12xIQQ')
 # L1 offset, L1 entries, and the sizes of the ID, the name and the extra data.
 _SNAPSHOT = struct.Struct('>QIHH20xI')
-_DIRTY, _EXTENDED_L2 = 1 << 0, 1 << 4
-_ENTRY, _EXTENDED_ENTRY = struct.Struct('>Q'), struct.Struct('>Q8x')
+# Feature bit: the reference counts may be stale. They are not read here.
+_DIRTY = 1 << 0
+# Feature bit: L2 entries have a bitmap of subclusters.
+_EXTENDED_L2 = 1 << 4
+# An entry of an L1 or L2 table.
+_ENTRY = struct.Struct('>Q')
+# An extended L2 entry, whose bitmap is skipped.
+_EXTENDED_ENTRY = struct.Struct('>Q8x')
 _TABLE_OFFSET_MASK = 0x00FF_FFFF_FFFF_FE00
 _COMPRESSED_BIT = 62
 _SECTOR = 512
-# QEMU's parameters: raw deflate with a 4 KiB window, at the default level.
-_WINDOW_BITS, _MEMORY_LEVEL = -12, 9
+# QEMU compresses with raw deflate and a 4 KiB window, at the default level.
+_WINDOW_BITS = -12
+# QEMU's zlib memory level. Another level can produce different bytes.
+_MEMORY_LEVEL = 9
 
 ReadRange = Callable[[int, int], bytes]
 """Returns the bytes of a file, given their offset and length."""

@@ -30,8 +30,10 @@ MIN_SHARED_FRACTION = 0.1
 _OVERLAP = 16
 _NAMES = 256
 _LAST = b'\xff' * NAME_BYTES
-# A fingerprint has the hash of one in _SAMPLING pieces of about _PIECE bytes.
-_PIECE, _SAMPLING = 256, 4
+# The average size in bytes of the pieces that are hashed.
+_PIECE = 256
+# A fingerprint keeps the hash of one in this many pieces, to stay small.
+_SAMPLING = 4
 _CUTTER = pyfastcdc.FastCDC(_PIECE, min_size=_PIECE // 4, max_size=_PIECE * 4)
 # The best matches to return for data of the size of a chunk.
 _MATCHES = 3

@@ -20,7 +20,10 @@ from glance_geo.core import errors
 from glance_geo.core.ipfs import cids
 from glance_geo.core.ipfs.cids import CID
 
-_DIRECTORY, _FILE = 1, 2
+# The UnixFS data type of a directory.
+_DIRECTORY = 1
+# The UnixFS data type of a file.
+_FILE = 2
 _RAW_TYPE = 0
 DEPTH_MAXIMUM = 32
 """The maximum depth of a file's tree. Real files have fewer than ten levels.

@@ -29,7 +29,10 @@ PROPERTIES = (
     'geo_fill',
     'geo_materialize',
 )
-REPLICAS, SPREAD = 'replicas', 'spread'
+REPLICAS = 'replicas'
+"""The policy that stores complete replicas at a number of sites."""
+SPREAD = 'spread'
+"""The policy that divides an image into shards at several sites."""
 POLICIES = ('on-demand', 'local', 'sites', 'everywhere', REPLICAS, SPREAD)
 MULTI_SITE_POLICIES = ('sites', 'everywhere', REPLICAS, SPREAD)
 """Policies that require an image at several sites."""

@@ -234,7 +234,10 @@ _STATUSES = _one_of(
 _DATES: dict[str, Check] = dict.fromkeys(
     ('deleted_at', 'created_at', 'updated_at'), _time
 )
-_MAYBE_TEXT, _MAYBE_LINE = _optional(_text), _optional(_line)
+# Accepts None or a text.
+_MAYBE_TEXT = _optional(_text)
+# Accepts None or a short text, such as a name.
+_MAYBE_LINE = _optional(_line)
 _FIELDS: dict[str, dict[str, Check]] = {
     'image': {
         **dict.fromkeys(

@@ -22,7 +22,10 @@ from glance_geo.core.records.families import (
 )
 from glance_geo.core.records.record import REMOVED, ValueRemoval
 
-KIB, MIB = 1024, 1024 * 1024
+KIB = 1024
+"""Bytes in a kibibyte."""
+MIB = 1024 * 1024
+"""Bytes in a mebibyte."""
 # Small fields that delete a record or change its state. They are exempt, so
 # that no limit prevents deleting an image or failing a task.
 _STATE = frozenset(

@@ -42,7 +42,10 @@ DEPTH = 3
 
 _PREFIX = 'page.'
 _ID = re.compile(r'page\.(.+)\.([0-9a-f]{0,3})', re.DOTALL)
-_IMAGE_BYTES, _FINGERPRINT_BYTES = 5, 8
+# The length of the hash that stands for an image ID in a page.
+_IMAGE_BYTES = 5
+# The length of each fingerprint in a page's ``images``.
+_FINGERPRINT_BYTES = 8
 ENTRY_FORMAT = struct.Struct('>IHB')
 SOURCES_MAXIMUM = 255
 

@@ -18,8 +18,12 @@ from glance_geo.core.images.qcow2 import Span
 CHUNKS = 64
 AVERAGE_BYTES = CHUNKS * chunker.AVERAGE
 """The typical uncompressed size of a block."""
-ROOT_LIST, SEGMENT_LIST, FIRST_CHUNK_LIST = range(3)
-"""The numbers of the lists. Segment n has ``FIRST_CHUNK_LIST + n``."""
+ROOT_LIST = 0
+"""The number of the list whose only entry is the manifest's root."""
+SEGMENT_LIST = 1
+"""The number of the list of the manifest's segments."""
+FIRST_CHUNK_LIST = 2
+"""The chunks of segment n are in the list ``FIRST_CHUNK_LIST + n``."""
 MAX_ROOT_BYTES = 8 * 1024 * 1024
 MAX_RESPONSE_BYTES = 4 * 1024 * 1024
 """A response has at most this much data, unless it is a single chunk."""

@@ -33,8 +33,15 @@ _LEVEL = 7
 # Base-2 logarithm of the size of zstd's match table, which must cover the
 # dictionary.
 _TABLE_LOG = 22
-_MAX_REFERENCES, _MAX_PIECES = 512, 1024
-_MAX_EXPANSION, _MAX_WORK_BYTES = 32, 32 * 1024 * 1024
+# The most ranges of the base that one block may refer to. The decoder reads
+# each of them.
+_MAX_REFERENCES = 512
+# The most pieces in one block, which bounds the header that a peer can send.
+_MAX_PIECES = 1024
+# How many times larger than its chunks a block's decoded content may be.
+_MAX_EXPANSION = 32
+# The absolute limit on that content, which bounds a decoder's memory.
+_MAX_WORK_BYTES = 32 * 1024 * 1024
 # A run of clusters can only be inflated as a whole. That costs more than it
 # saves in a block that contains less than this fraction of the run.
 _MIN_RUN_FRACTION = 1 / 3

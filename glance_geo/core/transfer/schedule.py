@@ -33,15 +33,22 @@ from glance_geo.core import errors
 from glance_geo.core.transfer import blocks
 from glance_geo.core.transfer.priority import Priority
 
-# The requests that fill the link to one node, and the further connections for
-# requests whose latency matters.
-_MIN_WINDOW, _MAX_WINDOW, _URGENT_CONNECTIONS = 2, 10, 2
-# The window grows while requests take fewer round trips than the first number,
-# and shrinks while they take more than the second.
-_FEW_ROUND_TRIPS, _MANY_ROUND_TRIPS = 8, 16
-# Four requests fill a link with a short round trip, and more would only
-# compete for the CPU. Each 15 ms of round-trip time allows one more request.
-_SHORT_LINK_WINDOW, _RTT_PER_REQUEST = 4, 0.015
+# The window is the number of concurrent requests to one node. With two, the
+# link is not idle between responses.
+_MIN_WINDOW = 2
+# The largest window, which bounds the connections to one node.
+_MAX_WINDOW = 10
+# Connections beyond the window, for requests whose latency matters.
+_URGENT_CONNECTIONS = 2
+# The window grows while requests take fewer round trips than this.
+_FEW_ROUND_TRIPS = 8
+# The window shrinks while requests take more round trips than this.
+_MANY_ROUND_TRIPS = 16
+# This many requests fill a link with a short round trip, and more would only
+# compete for the CPU.
+_SHORT_LINK_WINDOW = 4
+# Each such number of seconds of round-trip time allows one more request.
+_RTT_PER_REQUEST = 0.015
 # The work of both nodes for a block, which counts as part of a round trip.
 _WORK_SECONDS = 0.002
 # Limits on the unfinished requests of a node. Each holds a thread and a block.
@@ -49,19 +56,26 @@ _MAX_REQUESTS = {Priority.BOOT: 52, Priority.READ: 44}
 _MAX_BACKGROUND_REQUESTS = 32
 _MAX_REQUESTS_PER_SOURCE = 16
 _MIN_RESPONSE_BYTES = 64 * 1024
-# The decoders' queue must outlast a stored block, and a longer one only delays
-# readers. It has two slots, and one more for each 60 ms that a block takes.
-_MIN_SLOTS, _SLOT_SECONDS = 2, 0.06
+# The least length of the decoders' queue. The queue must outlast a stored
+# block, and a longer one only delays readers.
+_MIN_SLOTS = 2
+# The queue has one more slot for each such period that a block takes.
+_SLOT_SECONDS = 0.06
 # The duration of a smaller response says little about the link.
 _TIMED_BYTES = 256 * 1024
 # The complete replicas from which one block may be requested.
 _PARALLEL_SOURCES = 4
 _STALL_SECONDS = 2.0
 # A request is late once another source could have served it this many times.
-_LATE_FACTOR, _LATE_SECONDS = 3, 0.5
+_LATE_FACTOR = 3
+# Added to that time, so that jitter on a fast link does not make it late.
+_LATE_SECONDS = 0.5
 # A range of at most this many chunks does not wait long for its whole block.
 _SMALL_RANGE_CHUNKS = 16
-_BACKOFF_SECONDS, _MAX_BACKOFF_SECONDS = 0.5, 60.0
+# The base of the delay after a source fails. It doubles with each failure.
+_BACKOFF_SECONDS = 0.5
+# The longest delay, so that a source that has recovered is used again.
+_MAX_BACKOFF_SECONDS = 60.0
 _POLL_SECONDS = 2.0
 
 Names = set[bytes]

@@ -36,7 +36,12 @@ from glance_geo.db.records.rollbacks import RollbackDetector
 LOG = logging.getLogger(__name__)
 INCIDENTS = logs.Incidents(LOG)
 
-_CURRENT, _DONE, _ENTERED = 'going', 'done', 'entered'
+# The stored name of the round in progress.
+_CURRENT = 'going'
+# The stored name of the last completed round.
+_DONE = 'done'
+# The stored name of the round that this site entered last.
+_ENTERED = 'entered'
 # A site with more writes than this beyond a gap is still filling the gap.
 _BEYOND_MAXIMUM = 10_000
 

@@ -105,7 +105,10 @@ _DATABASE_ERRORS = (
     # All pooled connections are waiting for the database.
     sa_exc.TimeoutError,
 )
-_INITIAL_BACKOFF, _MAX_BACKOFF = 0.004, 1.0
+# The longest delay in seconds before the first retry. It then doubles.
+_INITIAL_BACKOFF = 0.004
+# The longest delay in seconds before any retry.
+_MAX_BACKOFF = 1.0
 _TRIES = 20
 
 

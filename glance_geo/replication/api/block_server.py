@@ -44,10 +44,18 @@ from glance_geo.replication.transfer.fetcher import Fetcher
 from glance_geo.replication.transfer.manifest_index import ManifestIndex
 from glance_geo.replication.transfer.throttle import RateLimiter
 
-_CACHED_IMAGES, _IDLE_SECONDS = 32, 60.0
-# The blocks that this node fetches for others at a time, in all and per node.
-_RELAYS, _RELAYS_PER_NODE = 16, 8
-_REMEMBERED_RELAYS, _RELAY_IDLE_SECONDS = 64, 10.0
+# The number of images whose manifest index and swarm stay in memory.
+_CACHED_IMAGES = 32
+# They are dropped when no peer has requested the image for this long.
+_IDLE_SECONDS = 60.0
+# The blocks that this node fetches for other nodes at a time.
+_RELAYS = 16
+# The same limit for one requesting node, so that it cannot take all slots.
+_RELAYS_PER_NODE = 8
+# The relayed blocks that are kept for a peer that repeats its request.
+_REMEMBERED_RELAYS = 64
+# A relayed block is dropped when it was not requested for this long.
+_RELAY_IDLE_SECONDS = 10.0
 
 _Relay = Future[dict[int, StoredChunk]]
 

@@ -36,7 +36,10 @@ WATCHERS_MAXIMUM = 32
 _FRESH_SECONDS = 2.0
 _WORK_SECONDS = 0.2
 _REST_PER_WORK = 3
-_SHORTEST_REST, _LONGEST_REST = 0.2, 30.0
+# The shortest pause in seconds between two builds of the page's sections.
+_SHORTEST_REST = 0.2
+# The longest pause in seconds, so that a slow build cannot freeze the page.
+_LONGEST_REST = 30.0
 _TEXT_LENGTH = 300
 _TYPES = {
     '.html': 'text/html',

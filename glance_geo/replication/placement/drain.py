@@ -76,16 +76,24 @@ LOG = logging.getLogger(__name__)
 # The delay between passes over the remaining images is at least this, or the
 # duration of the last pass. It backs off while there is no progress.
 _PAUSE_SECONDS = 1.0
-_IDLE_SECONDS, _IDLE_PART = 10.0, 10
+# The delay backs off to this value, unless passes are slow.
+_IDLE_SECONDS = 10.0
+# Slow passes back off to this multiple of their duration.
+_IDLE_PART = 10
 # Rescan all images periodically, because users may still upload and other
 # sites may join or leave. Rescans use at most a tenth of the time.
 _ALL_SECONDS = 30.0
 _ALL_PART = 10
-# Images per handoff batch, and the number of concurrent writers.
-_BATCH_SIZE, _CONCURRENCY = 500, 8
-# Number of nearest sites asked whether they have all local records, number of
-# attempts, and delay between them. The last records may be in transit.
-_SITES_QUERIED, _TRIES, _TRY_SECONDS = 4, 10, 0.5
+# Images per handoff batch.
+_BATCH_SIZE = 500
+# The number of handoffs that are written concurrently.
+_CONCURRENCY = 8
+# The number of nearest sites that are asked whether they have all records.
+_SITES_QUERIED = 4
+# How often they are asked, because the last records may be in transit.
+_TRIES = 10
+# The delay between those attempts.
+_TRY_SECONDS = 0.5
 # Window over which the transfer rate is averaged.
 _RATE_SECONDS = 60.0
 _REJECTED = (

@@ -24,8 +24,10 @@ from glance_geo.replication.runtime.clock import Clock
 
 LOG = logging.getLogger(__name__)
 
-# How long a claim waits for the countersignature of a handover.
-_CONFIRM_ATTEMPTS, _CONFIRM_SECONDS = 20, 0.25
+# How often a claim checks for the countersignature of a handover.
+_CONFIRM_ATTEMPTS = 20
+# The delay between those checks.
+_CONFIRM_SECONDS = 0.25
 
 
 def hand_over(

@@ -49,7 +49,9 @@ _CACHE_IDLE_SECONDS = 3600.0
 # Damaged replicas that are checked again in each pass over the changes.
 _DAMAGE_RECHECKS = 50
 # Above this number of chunks, a shard is close to its expected fraction.
-_LARGE_CHUNK_COUNT, _MIN_SHARD_FRACTION = 10_000, 0.95
+_LARGE_CHUNK_COUNT = 10_000
+# Such a shard is incomplete if it has less than this part of its share.
+_MIN_SHARD_FRACTION = 0.95
 
 
 @dataclasses.dataclass

@@ -23,7 +23,15 @@ from glance_geo.replication.transfer.sources import Candidate, Relay
 
 # Cache time of a ranking. Reading hundreds of peers' reports takes 50 ms.
 _SECONDS = 2.0
-_COMPLETE, _HOME, _PARTIAL, _UNKNOWN = range(4)
+# Sources are tried in the order of these ranks. The first is a node that
+# reports a complete replica.
+_COMPLETE = 0
+# A node of the home site that has no report.
+_HOME = 1
+# A node that reports an incomplete or damaged replica.
+_PARTIAL = 2
+# Any other node.
+_UNKNOWN = 3
 # Maximum number of nodes tried that never responded and report no replica.
 _MAX_UNPROVEN = 3
 

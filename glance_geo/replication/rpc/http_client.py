@@ -26,15 +26,19 @@ from glance_geo.replication.rpc.limits import MinimumRatePolicy, TimeAllowance
 # is shorter than the server's idle timeout (listeners.IDLE_SECONDS).
 _KEEPALIVE_SECONDS = 60.0
 _BUFFER_BYTES = 64 * 1024
-# A piece of a body is complete at this size, or after this time.
-_PIECE_BYTES, _PIECE_SECONDS = 512 * 1024, 0.25
+# A piece of a body is complete at this size.
+_PIECE_BYTES = 512 * 1024
+# On a slow link, a smaller piece is complete after this time.
+_PIECE_SECONDS = 0.25
 # The TLS library may already hold this much of the data that is awaited.
 _TLS_RECORD_BYTES = 16 * 1024
 # Limits headers, interim responses and trailers, which the caller never sees.
 _BYTES_WITHOUT_PIECE = 2 * _PIECE_BYTES
-# Fractions of the timeout: the time for TCP to deliver a request on a reused
-# connection, and the least time that the repetition of a request gets.
-_DELIVERY_SHARE, _REPETITION_SHARE = 0.2, 0.5
+# The fraction of the timeout in which TCP must deliver a request on a reused
+# connection.
+_DELIVERY_SHARE = 0.2
+# The least fraction of the timeout that the repetition of a request gets.
+_REPETITION_SHARE = 0.5
 
 
 class TransportClosed(Exception):

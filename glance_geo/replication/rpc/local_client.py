@@ -40,7 +40,10 @@ _HUNG_SECONDS = 3.0
 _VIEW_SECONDS = 0.5
 # After a failed request for views, the pause is this many times its duration.
 _VIEW_BACKOFF = 20
-_FIRST_POLL_SECONDS, _LAST_POLL_SECONDS = 0.01, 0.1
+# The first delay between polls is short, because the wait often is.
+_FIRST_POLL_SECONDS = 0.01
+# The delay grows to this value, which limits the load on the agent.
+_LAST_POLL_SECONDS = 0.1
 # Large, because chunks that are not stored are returned in the response.
 _RESPONSE_MAXIMUM = 256 * 1024 * 1024
 ERROR_HEADER = 'x-geo-error'

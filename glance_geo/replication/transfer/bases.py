@@ -25,7 +25,10 @@ from glance_geo.replication.transfer.sources import ImageSources
 
 # The most recently read images are examined.
 _EXAMINED = 64
-_CACHED_SEARCHES, _SEARCH_SECONDS = 16, 30.0
+# The number of images for which the result of a search is cached.
+_CACHED_SEARCHES = 16
+# An older result is not used, because a better base may have arrived.
+_SEARCH_SECONDS = 30.0
 
 
 @dataclasses.dataclass

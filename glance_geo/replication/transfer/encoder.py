@@ -22,9 +22,10 @@ from glance_geo.replication.transfer.local_image import LocalImage
 
 MAX_RATIO = 0.95
 """An encoded block is used only below this fraction of the stored size."""
-# These bound the memory: only the first 32 GB of an image are examined, and
-# only 8 GB of the base are indexed.
-_MAX_BLOCKS, _MAX_INDEXED_BYTES = 16384, 8 << 30
+# Only the first 32 GB of an image are examined, to bound the memory.
+_MAX_BLOCKS = 16384
+# Only this much of the base is indexed, for the same reason.
+_MAX_INDEXED_BYTES = 8 << 30
 _BATCH_BYTES = 4 << 20
 
 

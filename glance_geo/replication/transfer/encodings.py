@@ -28,8 +28,10 @@ LOG = logging.getLogger(__name__)
 MIN_IMAGE_BYTES = 1024 * 1024
 """For a smaller image, the encoder would take longer than it can save."""
 _MAX_JOBS = 16
+# The number of recent jobs that are remembered, so as not to repeat them.
+_REMEMBERED_JOBS = 256
 # A job is not repeated for this long, whatever became of its blocks.
-_REMEMBERED_JOBS, _REPEAT_SECONDS = 256, 600.0
+_REPEAT_SECONDS = 600.0
 
 # Without a base, encoding saves only a fifth. It starts after this time, so
 # that it takes no CPU time from a short download over a fast link.

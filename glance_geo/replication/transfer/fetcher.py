@@ -49,10 +49,14 @@ _ATTEMPTS = 3
 _POLL_SECONDS = 0.25
 # How often a read-ahead checks for the segment that lists its next blocks.
 _SEGMENT_SECONDS = 0.03
-# Blocks that are requested ahead of a reader. On a full store, they have to
-# fit into memory.
-_READ_AHEAD, _MIN_READ_AHEAD = 48, 4
-_READ_AHEAD_SEGMENTS, _PLAN_AT_ONCE = 4, 8
+# The most blocks that are requested ahead of a reader.
+_READ_AHEAD = 48
+# The read-ahead in blocks on a full store, where it has to fit into memory.
+_MIN_READ_AHEAD = 4
+# The manifest segments that are searched for the blocks ahead of a reader.
+_READ_AHEAD_SEGMENTS = 4
+# The read-ahead is refilled by this many blocks at a time, to save queries.
+_PLAN_AT_ONCE = 8
 # The read-ahead stops if its reader has not called for this long.
 _READER_SECONDS = 2.0
 # Segments of about 40 blocks that a pull schedules at a time.

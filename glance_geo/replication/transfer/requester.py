@@ -40,8 +40,12 @@ LOG = logging.getLogger(__name__)
 # core.
 _DECODERS = 2
 _RETRY_SECONDS = 0.2
-# How long a request is repeated while its source is busy, encodes or relays.
-_BUSY_SECONDS, _ENCODER_SECONDS, _RELAY_SECONDS = 4.0, 60.0, 600.0
+# How long a request is repeated while its source is busy.
+_BUSY_SECONDS = 4.0
+# How long a request is repeated while its source encodes the block.
+_ENCODER_SECONDS = 60.0
+# How long a request is repeated while its source relays the block.
+_RELAY_SECONDS = 600.0
 # A smaller response only describes the swarm, and is not shown as progress.
 _MIN_PROGRESS_BYTES = 2048
 

@@ -26,11 +26,17 @@ from glance_geo.replication.runtime.cache import ExpiringCache
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.transfer.sources import ImageSources
 
-_IDLE_SECONDS, _SESSION_SECONDS = 5.0, 60.0
+# A write session is closed when it was not used for this long.
+_IDLE_SECONDS = 5.0
+# A write session is closed at this age even if it is still in use.
+_SESSION_SECONDS = 60.0
 # A commit costs as much CPU time as the chunks of a block. On a fast link, the
 # blocks therefore wait for each other, as with PostgreSQL's commit_delay.
 _COMMIT_SECONDS = 0.1
-_MEMORY_BYTES, _MEMORY_SECONDS = 64 * 1024 * 1024, 60.0
+# The size of the cache of fetched chunks that are kept in memory.
+_MEMORY_BYTES = 64 * 1024 * 1024
+# A chunk leaves that cache when it was not used for this long.
+_MEMORY_SECONDS = 60.0
 STORE_ERRORS = errors.StoreFull, errors.StoreUnusable
 
 Chunks = Mapping[bytes, StoredChunk]

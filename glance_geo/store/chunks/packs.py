@@ -30,8 +30,12 @@ _FIELDS = struct.Struct('<4s32sBBII')
 _CRC = struct.Struct('<I')
 HEADER_BYTES = _FIELDS.size + _CRC.size
 
-DATA, PART, REFERENCE = 0, 1, 2
-"""Entry kinds: image data, a part of a manifest, or an image reference."""
+DATA = 0
+"""The kind of an entry that holds image data."""
+PART = 1
+"""The kind of an entry that holds a part of a manifest."""
+REFERENCE = 2
+"""The kind of an entry that holds an image reference."""
 
 PACK_MAXIMUM = 256 * 1024 * 1024
 ENTRY_MAXIMUM = 8 * 1024 * 1024

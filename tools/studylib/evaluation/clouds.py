@@ -20,8 +20,10 @@ from geolab.shaping import Shape
 from studylib.evaluation.matrix import ENGINES, Deployment
 from studylib.users import User
 
-EDGE, CORE = 'edge1', 'core'
-"""The site where requests are timed, and the site of a central database."""
+# The site where requests are timed.
+EDGE = 'edge1'
+# The site of a central database.
+CORE = 'core'
 IMAGES = 50
 """Number of images that every cloud has before the measurements."""
 _TIMEOUT_SECONDS = 300

@@ -13,7 +13,10 @@ from studylib.evaluation.matrix import ENGINES, Cell
 
 VOID = '†'
 _ALL_VOID = 'No verdict: the CPUs were overloaded in all of these cells.'
-_LAN_GOAL, _FAR_MS = 80, 100
+# The percentage of request kinds that should beat stock Glance on a LAN.
+_LAN_GOAL = 80
+# From this round-trip time on, all request kinds should.
+_FAR_MS = 100
 
 
 @dataclasses.dataclass

@@ -53,7 +53,10 @@ SCENARIOS = {
 RTTS: dict[float, int] = {100: 0, 0: 0, 20: 3, 50: 4, 300: 5, 200: 7}
 LOSSES: dict[float, int] = {0: 0, 1: 3, 10: 7, 0.1: 8}
 SITES: dict[float, int] = {3: 0, 9: 6, 45: 12}
-_UNLISTED, _INTERACTION = 6, 6
+# The rank of a value that the tables above do not list.
+_UNLISTED = 6
+# Added to the rank for each further factor that a cell varies.
+_INTERACTION = 6
 # On a LAN, backends differ by little more than the noise between runs.
 _LAN_REPEATS = 3
 # Per scenario: seconds on a LAN, and the number of sequential requests.

@@ -52,7 +52,9 @@ _VALUES_AT_ONCE = 100
 # a client can neither select nor identify. 32 queries all overlook a key that
 # two replicas have with a probability of 3 ** -32, or 5e-16. If only one
 # replica has the key, the probability is 2e-6.
-_KEY_ROUNDS, _QUERIES_PER_ROUND = 8, 4
+_KEY_ROUNDS = 8
+# The key queries that run concurrently. All rounds together make the 32.
+_QUERIES_PER_ROUND = 4
 
 
 class RiakBackend(MetadataBackend):

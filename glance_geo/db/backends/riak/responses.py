@@ -7,9 +7,22 @@ of a response and most of the parsing time of the standard client.
 
 from collections.abc import Iterator
 
-_VARINT, _EIGHT, _BYTES, _FOUR = 0, 1, 2, 5
-_VALUE, _DELETED = 1, 11  # fields of RpbContent
-_CONTENT, _VCLOCK = 1, 2  # of RpbGetResp and RpbPutResp
+# The protobuf wire type of a variable-length integer.
+_VARINT = 0
+# The wire type of a value of eight bytes.
+_EIGHT = 1
+# The wire type of a value that is preceded by its length.
+_BYTES = 2
+# The wire type of a value of four bytes.
+_FOUR = 5
+# The field of RpbContent that holds the value.
+_VALUE = 1
+# The field of RpbContent that marks a deleted sibling.
+_DELETED = 11
+# The field of RpbGetResp and RpbPutResp that holds a sibling.
+_CONTENT = 1
+# The field of those responses that holds the vector clock.
+_VCLOCK = 2
 
 
 def _fields(text: bytes) -> Iterator[tuple[int, int, int]]:

@@ -18,9 +18,14 @@ from collections.abc import Iterable
 
 from glance_geo.core.interfaces.backend import Term
 
-UP, DOWN = 'up_bin', 'down_bin'
-# These characters sort before and after the alphabet.
-LOWEST, HIGHEST = '!', '~'
+UP = 'up_bin'
+"""The secondary index for scans in ascending order."""
+DOWN = 'down_bin'
+"""The secondary index for scans in descending order, which Riak lacks."""
+LOWEST = '!'
+"""This character sorts before the alphabet."""
+HIGHEST = '~'
+"""This character sorts after the alphabet."""
 _END = {False: LOWEST, True: HIGHEST}
 _STANDARD = (
     f'{string.ascii_uppercase}{string.ascii_lowercase}{string.digits}-_'

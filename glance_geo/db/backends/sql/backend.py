@@ -33,7 +33,10 @@ from glance_geo.db.backends.sql.tables import ENTRIES, NUMBERS, TERMS
 from glance_geo.db.sql import error_translation
 
 _KEYS_PER_QUERY = 500
-_INDEXES_PER_QUERY, _TERMS_PER_INDEX = 20, 1000
+# The indexes that one query reads in a scan of all terms.
+_INDEXES_PER_QUERY = 20
+# The terms that such a query reads from each index, to bound its result.
+_TERMS_PER_INDEX = 1000
 _POLL_SECONDS = 0.5
 
 _ENTRIES = sa.select(ENTRIES.c['key', 'value', 'stamp', 'revision'])

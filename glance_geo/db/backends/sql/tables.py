@@ -55,9 +55,14 @@ NUMBERS = sa.Table(
     sa.Column('life', sa.Text, nullable=False),
 )
 
-# InnoDB limits a primary key to 3072 bytes, so that of the terms has only a
-# prefix of the entry's key. SQLAlchemy cannot express that.
-MAX_INDEX_BYTES, MAX_TERM_BYTES, MAX_KEY_BYTES = 1280, 1536, 3072
+# The longest name of an index. InnoDB limits a primary key to 3072 bytes, so
+# that of the terms has only a prefix of the entry's key. SQLAlchemy cannot
+# express that.
+MAX_INDEX_BYTES = 1280
+# The longest term. With the index name, it leaves 256 bytes for that prefix.
+MAX_TERM_BYTES = 1536
+MAX_KEY_BYTES = 3072
+"""The longest key, which is the whole primary key of an entry."""
 _INNODB_COLUMNS = {
     ENTRIES: f'`key` VARBINARY({MAX_KEY_BYTES}) PRIMARY KEY, '
     'value LONGBLOB NOT NULL, stamp BIGINT NOT NULL, '

@@ -15,7 +15,10 @@ from glance_geo.core.sql_events import SQLEvent
 from glance_geo.db.sql import error_translation, events, plugin
 
 _RETRY_SECONDS = 15.0
-_FIRST_BACKOFF, _MAX_BACKOFF = 0.004, 1.0
+# The longest delay in seconds before the first retry. It then doubles.
+_FIRST_BACKOFF = 0.004
+# The longest delay in seconds before any retry.
+_MAX_BACKOFF = 1.0
 _T = TypeVar('_T')
 
 
