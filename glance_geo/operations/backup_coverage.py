@@ -31,7 +31,7 @@ class BackupRequirement(NamedTuple):
 
     The flags determine how the backup treats missing chunks of the image.
 
-    :ivar manifest: ID of the image's manifest (chunk list)
+    :ivar manifest: ID of the image's manifest
     :ivar is_active: users can download the image
     :ivar is_expected: the node should have a complete replica
     :ivar is_protected: pack files of earlier backups must be kept if they

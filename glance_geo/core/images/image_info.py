@@ -352,10 +352,7 @@ def find_by_manifest(
 
 
 def report_id(image: str, node: str) -> str:
-    """Return the ID of the record that describes one node's replica.
-
-    In this metadata record (the replica report), the node tells other sites
-    how much of the image it stores.
+    """Return the ID of one node's replica report.
 
     :param image: image ID
     :param node: name of the node

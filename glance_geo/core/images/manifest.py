@@ -98,7 +98,6 @@ class Manifest:
     def distinct(self) -> Mapping[SegmentRef, int]:
         """Maps each distinct segment to its number of occurrences, in order.
 
-        A segment is a separately stored section of the manifest's chunk list.
         A manifest can repeat a few segments a million times. Iterate over this
         mapping to examine each segment only once.
         """
@@ -108,8 +107,7 @@ class Manifest:
     def numbers(self) -> Mapping[SegmentRef, int]:
         """Maps each distinct segment to its first position in the manifest.
 
-        A segment is a separately stored section of the manifest's chunk list,
-        and can occur more than once. Positions are counted from 1.
+        A segment can occur more than once. Positions are counted from 1.
         """
         positions: dict[SegmentRef, int] = {}
         for number, ref in enumerate(self.segments, 1):
@@ -154,8 +152,8 @@ class ManifestBuilder:
     def add(self, extent: Extent) -> Iterator[bytes]:
         """Append a chunk or a run of zeros to the manifest.
 
-        If the entry completes a segment (a separately stored section of the
-        manifest), yield the encoded segment for the caller to store.
+        If the entry completes a segment, yield the encoded segment for the
+        caller to store.
         """
         if extent.name is None:
             remaining = extent.length
@@ -179,9 +177,8 @@ class ManifestBuilder:
     def finish(self) -> Iterator[bytes]:
         """End the manifest, and yield the entries that are still buffered.
 
-        The entries are encoded as one last segment (a separately stored
-        section of the manifest), which the caller must store. Nothing is
-        yielded if no entries remain.
+        The entries are encoded as one last segment, which the caller must
+        store. Nothing is yielded if no entries remain.
         """
         if self._count:
             yield self._close()
@@ -196,9 +193,8 @@ class ManifestBuilder:
     def root(self) -> bytes:
         """Return the encoded top level of the manifest.
 
-        The top level contains the image size and the hash of each segment (a
-        separately stored section of the chunk list). Call this method after
-        ``finish`` has yielded the last segment.
+        The top level contains the image size and the hash of each segment.
+        Call this method after ``finish`` has yielded the last segment.
         """
         size = sum(ref.length for ref in self._refs)
         return _ROOT_HEAD.pack(_ROOT_MAGIC, size, len(self._refs)) + b''.join(

@@ -124,8 +124,7 @@ class ChunkView(Protocol):
     def manifest(self) -> Manifest:
         """Read and parse the top level (root) of the image's manifest.
 
-        The root refers to the separately stored sections (segments) of the
-        chunk list.
+        The root refers to the segments of the chunk list.
 
         :raises ChunkMissing: the root is not stored locally
         :raises ManifestInvalid: the root is malformed or inconsistent

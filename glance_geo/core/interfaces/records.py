@@ -265,9 +265,8 @@ class RecordReplication(Protocol):
         :param than: the peer's version vector; records with writes that it
             does not cover are returned
         :param limit: approximate maximum number of records
-        :param marked: cursor into the deletion markers (the compact remains of
-            garbage-collected tombstones), which are returned before the
-            records; None omits the markers
+        :param marked: cursor into the deletion markers, which are returned
+            before the records; None omits the markers
         """
 
 
@@ -279,10 +278,8 @@ class StabilityRounds(Protocol):
     ) -> Round | None:
         """Exchange state with a peer to learn which writes all sites have.
 
-        Sites determine this in stability rounds: a round spreads by gossip,
-        and each site adds its version vector once. This method merges the
-        peer's copy of the round into the local copy, and adds this site's
-        vector.
+        Merges the peer's copy of the stability round into the local copy, and
+        adds this site's version vector. See ``core.records.stability_rounds``.
 
         :param peer_round: the peer's copy, or None if the peer knows of no
             round
@@ -310,9 +307,8 @@ class StabilityRounds(Protocol):
     def awaited_sites(self, sites: Collection[str]) -> Sequence[str]:
         """Return those of ``sites`` whose version vector is still awaited.
 
-        To determine which writes every site has applied, the sites collect
-        their version vectors in gossip rounds (stability rounds). The current
-        round cannot finish until the returned sites have reported.
+        The current stability round cannot finish until the returned sites have
+        reported.
         """
 
     def reported_vector(self, site: str) -> Context | None:
@@ -423,8 +419,7 @@ class RecordGC(Protocol):
         """Yield the records that are candidates for garbage collection.
 
         The candidates are records that were deleted or expired before
-        ``before_us``, and deletion markers (the compact remains of collected
-        tombstones) that are no longer needed.
+        ``before_us``, and deletion markers that are no longer needed.
 
         :param before_us: time in microseconds since the Unix epoch
         :returns: (record, version token for a conditional write) pairs

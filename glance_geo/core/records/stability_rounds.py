@@ -44,8 +44,8 @@ class Round:
     :ivar least: minimum of the contributed version vectors
     :ivar wrote: version vector of the writes that each entered site had made
         itself
-    :ivar beyond: for each incarnation (writer ID) with a gap in its writes, a
-        digest of the writes after the gap, if it is equal at all entered sites
+    :ivar beyond: for each incarnation with a gap in its writes, a digest of
+        the writes after the gap, if it is equal at all entered sites
     """
 
     number: int
@@ -180,9 +180,6 @@ class RoundEntry:
 @dataclasses.dataclass(frozen=True)
 class RoundHistory:
     """The state that a site keeps about stability rounds.
-
-    A round collects the version vectors of all sites, to find the writes that
-    all have applied.
 
     :ivar current: the latest known round
     :ivar done: the last round that all sites entered

@@ -2,11 +2,10 @@
 """Version vectors of sites: for each incarnation, the last write that was
 applied.
 
-An incarnation is the writer ID that a site uses from one boot to the next. An
-incarnation that has ended can be *sealed*: all of its writes that any site has
-are present, including those after a gap that can no longer be filled. Its
-counter then has a flag bit that exceeds every real counter, so comparing and
-joining vectors needs no special case.
+An incarnation (see ``core.topology``) that has ended can be *sealed*: all of
+its writes that any site has are present, including those after a gap that can
+no longer be filled. Its counter then has a flag bit that exceeds every real
+counter, so comparing and joining vectors needs no special case.
 
 Once all sites have the same writes of a site's ended incarnations, that site
 *prunes* them. A single entry, ``<site>.``, then states up to which

@@ -261,8 +261,8 @@ class RecordEntries:
     ) -> Iterator[Record]:
         """Decode (key, backend entry) pairs and yield the records.
 
-        Unreadable records are logged and skipped. The stubs left by
-        garbage-collected tombstones are also skipped.
+        Unreadable records are logged and skipped. Deletion markers are also
+        skipped.
         """
         for key, entry in entries:
             try:

@@ -51,8 +51,7 @@ class RecordCollector:
     def is_marked(self, key: str, creation: Creation | None) -> bool:
         """Return True if a deletion marker shows that a record was deleted.
 
-        A deletion marker is the stub left at ``key`` by a garbage-collected
-        tombstone. It stops replication from resurrecting the record.
+        See ``core.records.deletion_markers``.
 
         :param creation: identifies the write that created the record, because
             several records can use the same key over time
@@ -221,7 +220,7 @@ class RecordCollector:
         garbage-collect.
 
         The candidates are deleted records, expired tasks and expired deletion
-        markers (the stubs left by tombstones that were collected earlier).
+        markers.
 
         :param before_us: cutoff for deletion or expiry, in microseconds since
             1970
@@ -291,9 +290,8 @@ class RecordCollector:
     def compact_tombstone(self, record: Record, token: Any) -> bool:
         """Garbage-collect a tombstone, and return True on success.
 
-        If replication must never resurrect the record, a small stub (a
-        deletion marker) replaces the tombstone. Otherwise the tombstone is
-        erased.
+        If replication must never resurrect the record, a deletion marker
+        replaces the tombstone. Otherwise the tombstone is erased.
 
         :param token: compare-and-set token from reading the record
         :returns: False if the record is still needed, or has changed since it

@@ -130,8 +130,7 @@ def live_index(kind: str) -> str:
 def until(at_us: int) -> bytes:
     """Encode an expiry time as the prefix of a sort key in an index.
 
-    Garbage collection scans this index for expired deletion markers, the stubs
-    left by collected tombstones.
+    Garbage collection scans this index for expired deletion markers.
 
     :param at_us: microseconds since 1970
     """
@@ -217,8 +216,8 @@ def is_deleted(record: Record) -> bool:
 def deletion_time(record: Record) -> int | None:
     """Return the deletion time of a record in microseconds since 1970.
 
-    :returns: None for a live record, and 0 for the stub left by a
-        garbage-collected tombstone, which does not store the time
+    :returns: None for a live record, and 0 for a deletion marker, which does
+        not store the time
     """
     if record.is_marker:
         return 0

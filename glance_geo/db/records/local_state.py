@@ -183,9 +183,6 @@ def load_round(
 ) -> stability_rounds.Round | None:
     """Return the site's stored copy of a stability round, or None.
 
-    A stability round collects the version vectors of all sites, to determine
-    which writes they all have.
-
     :param slot: ``going`` for the current round, ``done`` for the last
         completed one
     """

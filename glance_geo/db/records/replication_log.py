@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """The replication log: the writes that a site has, in the order of their dots.
 
-A version vector maps each incarnation (writer name) to the sequence number up
-to which all of its writes are present. A peer sends its vector and receives
-the newer records in pages, which bounds the cost of one request and lets the
-peer resume an interrupted sync.
+A version vector maps each incarnation to the sequence number up to which all
+of its writes are present. A peer sends its vector and receives the newer
+records in pages, which bounds the cost of one request and lets the peer resume
+an interrupted sync.
 """
 
 import dataclasses
@@ -296,9 +296,8 @@ class ReplicationLog:
 
         :param than: the peer's version vector
         :param limit: approximate maximum number of records
-        :param marked: cursor into the deletion markers (the stubs left by
-            garbage-collected tombstones), which are sent first; ``b''`` starts
-            at the first marker, and None sends no markers
+        :param marked: cursor into the deletion markers, which are sent first;
+            ``b''`` starts at the first marker, and None sends no markers
         """
         # Read the vector before the records. A concurrent write is then sent
         # twice, whereas the opposite order would skip it.

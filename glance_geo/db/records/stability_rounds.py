@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""This site's part in stability rounds, which find the writes that all sites
-have.
+"""This site's part in stability rounds (``core.records.stability_rounds``).
 
 A completed round allows tombstone garbage collection and the sealing of
 incarnations that ended with a gap. An audit or an interrupted pull can deliver
@@ -49,8 +48,7 @@ _BEYOND_MAXIMUM = 10_000
 class StabilityTracker:
     """Determines which writes all sites have.
 
-    In a stability round, every site reports its version vector. Tombstones
-    that all reports cover can then be garbage-collected.
+    The tombstones of those writes can be garbage-collected.
     """
 
     def __init__(
@@ -72,9 +70,7 @@ class StabilityTracker:
     ) -> Round | None:
         """Add this site's version vector to the current stability round.
 
-        A stability round collects the version vectors of all sites, to
-        determine which writes they all have. The reports that a peer has
-        collected are merged as well.
+        The reports that a peer has collected are merged as well.
 
         :param peer_round: the peer's copy of the round, or None if it knows of
             none
@@ -133,9 +129,8 @@ class StabilityTracker:
     def awaited_sites(self, sites: Collection[str]) -> list[str]:
         """Return those of ``sites`` that have yet to report a version vector.
 
-        Only the current stability round counts. Such a round collects the
-        version vectors of all sites, to determine which writes they all have.
-        If no round is running, all of ``sites`` are returned.
+        Only the current stability round counts. If no round is running, all of
+        ``sites`` are returned.
         """
         current_round = load_round(self._local_state, _CURRENT)
         return sorted(
@@ -146,11 +141,8 @@ class StabilityTracker:
     def reported_vector(self, site: str) -> Context | None:
         """Return the version vector of a site's own writes, as last reported.
 
-        Sites report in stability rounds, which collect all sites' version
-        vectors to determine the writes that they all have.
-
         :returns: None if the site has reported in neither the current nor the
-            last completed round
+            last completed stability round
         """
         rounds = [
             stability_round

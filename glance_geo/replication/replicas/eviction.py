@@ -151,9 +151,7 @@ class Evictor:
     def track_shard(self, image_info: ImageInfo) -> None:
         """Record whether this site must keep only part of an image's chunks.
 
-        Placement can split an image across sites, assigning each a subset of
-        the chunks (a shard). Chunks outside the shard are evicted first under
-        disk pressure.
+        Chunks outside the shard are evicted first under disk pressure.
         """
         if (
             (image_info.ready or image_info.trashed)
@@ -504,8 +502,7 @@ class Evictor:
     def trim_to_shard(self, image: str, manifest: bytes) -> int:
         """Evict the chunks of an image that are not assigned to this site.
 
-        Applies only to an image that is split across sites, each of which
-        keeps a subset of the chunks (its shard).
+        Applies only to an image that is split into shards.
 
         :returns: stored bytes that the next garbage collection frees
         :raises ImageDataUnavailable: another site did not commit to keep its

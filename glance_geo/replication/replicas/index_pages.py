@@ -38,10 +38,9 @@ _PAGES_PER_RUN = 32
 class ReportCompactor:
     """Merges a node's replica reports to reduce the number of records.
 
-    A replica report is a record that tells all sites how much of one image a
-    node stores. Reports are merged into pages: single records that list the
-    replicas of all images with a given ID prefix. Not thread-safe: only the
-    image watcher's task may use it.
+    Reports are merged into pages: single records that list the replicas of all
+    images with a given ID prefix. Not thread-safe: only the image watcher's
+    task may use it.
 
     :param node: name of this node. If empty, no pages are written, and only
         the reports that other nodes have merged are dropped.

@@ -492,8 +492,6 @@ class ReplicaInventory:
     ) -> bool:
         """Return True if this site needs only a shard of an image, and has it
         all.
-
-        A shard is the subset of chunks that placement assigns to one site.
         """
         return (
             image_info.may_have_shards

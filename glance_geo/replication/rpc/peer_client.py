@@ -358,9 +358,7 @@ class PeerClient:
         """Send the local state of the current stability round, and return the
         peer's.
 
-        A stability round determines which writes every site has applied, so
-        that tombstones can be garbage-collected. None means that there is no
-        round.
+        None means that there is no round.
         """
         base = self._peer_vector.vector or {}
         try:

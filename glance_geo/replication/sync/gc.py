@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Garbage collection of metadata, which the leader node of a site runs.
 
-A stability round collects every site's version vector to find the writes that
-all sites have applied. Only then is a tombstone (a deleted record) replaced by
-a compact deletion marker, or a field tombstone removed. Age alone is never
-sufficient: a site that was disconnected for longer than any fixed delay would
-resurrect the records.
+A tombstone is replaced by a deletion marker, or a field tombstone removed,
+only after a stability round (``core.records.stability_rounds``) has shown that
+all sites have applied it. Age alone is never sufficient: a site that was
+disconnected for longer than any fixed delay would resurrect the records.
 
 A backend that all sites share has only one copy of each record, so no round is
 needed. One site collects the tombstones there once the requests that may use
@@ -66,22 +65,13 @@ _RUNS_PER_SHARED_COLLECTION = 15
 
 
 class RoundPeer(Protocol):
-    """Interface of a peer with which tombstone collection is coordinated.
-
-    Sites pass around a survey of their version vectors (a stability round) to
-    find the writes that all sites have applied. Only the tombstones of those
-    writes can be garbage-collected.
-    """
+    """Interface of a peer with which stability rounds are exchanged."""
 
     @property
     def site(self) -> str: ...
 
     def round(self, local_round: Round | None) -> Round | None:
         """Exchange the state of the current stability round with the peer.
-
-        A stability round collects every site's version vector to find the
-        writes that all sites have applied, so that tombstones can be
-        collected.
 
         :param local_round: this site's state, or None if it knows of no round
         :returns: the peer's state after merging, or None if there is no round
@@ -95,9 +85,7 @@ def exchange_round(
 ) -> Round | None:
     """Merge the state of the current stability round with a peer's.
 
-    A stability round collects every site's version vector to find the writes
-    that all sites have applied, so that tombstones can be collected. A new
-    round is started if one is due. Idempotent.
+    A new round is started if one is due. Idempotent.
 
     :param agreed: the result of the previous exchange with this peer; nothing
         is sent if the state is unchanged
@@ -118,7 +106,7 @@ def exchange_round(
 
 @dataclasses.dataclass
 class TombstoneStats:
-    """Statistics of the garbage collection of tombstones (deleted records).
+    """Statistics of the garbage collection of tombstones.
 
     :ivar waiting: number of tombstones that were old enough in the last run,
         but that some site still blocks
@@ -135,8 +123,8 @@ class TombstoneStats:
 def collect_tombstones(
     records: SiteRecords, sites: Iterable[str], stats: TombstoneStats
 ) -> None:
-    """Replace the tombstones (deleted records) that all sites have applied
-    with compact deletion markers, after the trash period.
+    """Replace the tombstones that all sites have applied with compact deletion
+    markers, after the trash period.
 
     :param sites: the names of all member sites
     :param stats: updated with the counts of this run
@@ -355,10 +343,10 @@ class LeaderTasks:
         """Run the periodic metadata maintenance that only one node per site
         does.
 
-        This publishes the site's membership record. If due, it starts a survey
-        of the writes that all sites have applied (a stability round). It then
-        shrinks oversized records and garbage-collects tombstones. Idempotent.
-        Does nothing unless this node is the site's leader.
+        This publishes the site's membership record. If due, it starts a
+        stability round. It then shrinks oversized records and garbage-collects
+        tombstones. Idempotent. Does nothing unless this node is the site's
+        leader.
         """
         if not self._is_leader():
             return

@@ -150,9 +150,7 @@ class PendingPulls:
 class PeerMaintenance:
     """Runs the periodic work with one peer other than pulling records.
 
-    This work consists of anti-entropy audits and stability rounds. A stability
-    round determines which writes all sites have applied, so that tombstones
-    can be collected.
+    This work consists of anti-entropy audits and stability rounds.
 
     :param round_interval: seconds between stability round exchanges
     :param audit_interval: seconds between audits; 0 disables them

@@ -31,11 +31,8 @@ class Epochs:
     def begin(self, session: str, file: str | None = None) -> int:
         """Register a new write session, and return its epoch.
 
-        An epoch is a value of a logical clock. Writers stamp their chunks with
-        it, and garbage collection keeps the chunks stamped since the oldest
-        running writer started. Each session gets a new epoch, so it protects
-        only the chunks that it uses, and earlier garbage can still be
-        collected to make space for it.
+        Each session gets a new epoch, so it protects only the chunks that it
+        uses, and earlier garbage can still be collected to make space for it.
 
         :param session: unique id of the upload or download that writes chunks
         :param file: name of the existing pack that the session appends to, if
@@ -108,11 +105,9 @@ class Epochs:
     ) -> int:
         """Start a garbage collection, and return the oldest epoch to keep.
 
-        An epoch is a value of a logical clock. Writers stamp their chunks with
-        it, and garbage collection keeps the chunks stamped since the oldest
-        running writer started. This method advances the clock, and unregisters
-        the write sessions of dead processes. No running writer needs a chunk
-        that is stamped earlier than the result.
+        This method advances the epoch, and unregisters the write sessions of
+        dead processes. No running writer needs a chunk that is stamped earlier
+        than the result.
 
         :param connection: the first transaction of the garbage collection
         :param is_alive: returns True if the process of the given session id is

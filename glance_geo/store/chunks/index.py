@@ -2,8 +2,8 @@
 """The chunk store's SQLite index, shared by all processes of a node.
 
 The index maps each chunk to its location in a pack, once for each
-deduplication domain (a project, or all projects) that uses the chunk. Each row
-has an epoch, which protects it from garbage collection; see ``epochs``.
+deduplication domain that uses the chunk. Each row has an epoch, which protects
+it from garbage collection; see ``epochs``.
 """
 
 import json
@@ -60,8 +60,7 @@ class ChunkIndex(IndexDatabase):
     """The SQLite index that maps chunk hashes to their locations in pack
     files.
 
-    A chunk has one row for each deduplication domain (a project, or all
-    projects) that uses it.
+    A chunk has one row for each deduplication domain that uses it.
 
     :param before_create: called before an empty index is created; raises to
         prevent that
@@ -83,9 +82,7 @@ class ChunkIndex(IndexDatabase):
     def dedup_domain(self, project: str) -> int:
         """Return the number of a project's deduplication domain.
 
-        A deduplication domain is a numbered namespace of chunks that belongs
-        to one project, or is shared by all projects. The domain is created if
-        it does not exist.
+        The domain is created if it does not exist.
 
         :param project: project id; '' for the domain that all projects share
         """
@@ -104,9 +101,8 @@ class ChunkIndex(IndexDatabase):
     def project(self, domain: int) -> str:
         """Return the id of the project that owns a deduplication domain.
 
-        A deduplication domain is a numbered namespace of chunks that belongs
-        to one project, or is shared by all projects. The result is '' for the
-        domain that all projects share, and for an unknown number.
+        The result is '' for the domain that all projects share, and for an
+        unknown number.
         """
         rows = self.query('SELECT project FROM scopes WHERE id = ?', (domain,))
         return rows[0][0] if rows else ''
@@ -327,9 +323,7 @@ class ChunkIndex(IndexDatabase):
     ) -> None:
         """Add stored chunks to another deduplication domain.
 
-        A deduplication domain is a numbered namespace of chunks that belongs
-        to one project, or is shared by all projects. Only index rows are
-        copied, not data.
+        Only index rows are copied, not data.
 
         :param epoch: the writer's logical start time; chunks stamped with it
             are safe from garbage collection while the writer runs

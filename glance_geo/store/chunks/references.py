@@ -172,9 +172,6 @@ class References:
     def domains(self, images: Collection[str], manifest: bytes) -> list[int]:
         """Return the deduplication domains that contain an image's chunks.
 
-        A deduplication domain is a numbered namespace of chunks that belongs
-        to one project, or is shared by all projects.
-
         :param images: all image ids under which the data may be stored
         :param manifest: hash of the image's manifest
         """
