@@ -5,13 +5,13 @@ from glance_geo.assembly import metadata
 from glance_geo.cmd import cells, confirmation, output
 from glance_geo.cmd.output import Column
 from glance_geo.core import units
-from glance_geo.core.user_messages import describe_record
+from glance_geo.core.user_messages import describe_name, describe_record
 from glance_geo.operations import quarantine
 
 _QUARANTINE_COLUMNS = (
     'ID',
     'Kind',
-    Column('Record', 'record', describe_record),
+    'Record',
     'Peer',
     Column('Quarantined', 'quarantined_at', cells.relative_time),
     'Reason',
@@ -27,7 +27,7 @@ def _make_quarantine_row(entry, advice):
     return (
         entry.id,
         entry.kind,
-        entry.key,
+        describe_record(entry.key),
         entry.peer,
         _format_timestamp(entry.at),
         entry.reason,
@@ -120,7 +120,7 @@ class QuarantineRestore(_QuarantineEntryCommand, output.ShowOne):
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
         record = quarantine.restore(records, parsed_args.id)
-        return ('Kind', 'ID'), (record.kind, record.id)
+        return ('Kind', 'ID'), (describe_name(record.kind), record.id)
 
 
 class QuarantineDiscard(
@@ -141,5 +141,4 @@ class QuarantineDiscard(
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records
         entry = quarantine.discard(records, parsed_args.id)
-        key = cells.Cell(entry.key, describe_record)
-        return ('Discarded', 'Kind'), (key, entry.kind)
+        return ('Discarded', 'Kind'), (describe_record(entry.key), entry.kind)

@@ -15,7 +15,7 @@ from glance_geo.operations import site_revert
 from glance_geo.operations.live_data import LiveDataFinder
 
 _COLUMNS = (
-    Column('Record', 'record', describe_record),
+    'Record',
     'Name',
     Column('Received', 'received_at', cells.relative_time),
     'Outcome',
@@ -114,7 +114,7 @@ class SiteRevert(output.Lister):
         self.exit_code = int(any(row.error for row in report.records))
         return _COLUMNS, [
             (
-                row.key,
+                describe_record(row.key),
                 row.after.get('name'),
                 units.moment(row.received_at),
                 str(row.outcome),
@@ -152,10 +152,10 @@ def _format_notes(site, report):
         )
     for row in report.records:
         if row.error:
-            key = cells.Cell(row.key, describe_record).human_readable()
+            key = cells.Cell(describe_record(row.key)).human_readable()
             yield f'Cannot revert {key}: {row.error}.'
         elif row.trashed_as:
-            key = cells.Cell(row.key, describe_record).human_readable()
+            key = cells.Cell(describe_record(row.key)).human_readable()
             yield (
                 f'The data that site {site} uploaded to {key} is not trusted, '
                 f'so the revert moves it to the trash as {row.trashed_as}. '

@@ -11,7 +11,6 @@ from collections.abc import Mapping
 from glance_geo.cmd import cells
 from glance_geo.cmd.console import printable
 from glance_geo.core.status import AgentStatus, ScrubStatus
-from glance_geo.core.user_messages import describe_record
 
 _WIDTH = 79
 
@@ -60,25 +59,15 @@ def _problems(status: AgentStatus) -> _Sections:
         'Images not copied to a site-local store': status.not_materialized,
         'Deleted images still in a site-local store': status.not_freed,
         'Unfinished IPFS pins': pins.pinning if pins else {},
-        'Unreadable records': {
-            describe_record(key): reason
-            for key, reason in status.unreadable.items()
-        },
-        'Records that other sites reject': {
-            describe_record(key): reason
-            for key, reason in status.invalid_records.items()
-        },
+        'Unreadable records': status.unreadable,
+        'Records that other sites reject': status.invalid_records,
         'Tombstones that wait for a site': {
             site: str(count)
             for site, count in status.tombstones.blocked_by.items()
         },
         'Search index': {
-            'Repaired': ', '.join(
-                map(describe_record, status.index.missing_entries)
-            ),
-            'Lost records': ', '.join(
-                map(describe_record, status.index.lost_records)
-            ),
+            'Repaired': ', '.join(status.index.missing_entries),
+            'Lost records': ', '.join(status.index.lost_records),
             'Error': status.index.error,
         },
     }

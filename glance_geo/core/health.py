@@ -15,7 +15,6 @@ from typing import NamedTuple
 from glance_geo.core import units
 from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.core.status import CHUNK_STORE, AgentStatus, PeerStatus
-from glance_geo.core.user_messages import describe_record
 
 _MIN_FREE_BYTES = 64 * 1024 * 1024
 # The tasks without which a node neither downloads nor reports replicas.
@@ -197,7 +196,7 @@ def _check_records(status: AgentStatus) -> Iterator[HealthFinding]:
         yield HealthFinding(
             Level.WARNING,
             f'other sites reject {len(invalid)} records of this site as '
-            f'invalid, such as {describe_record(key)} ({reason}): correct or '
+            f'invalid, such as {key} ({reason}): correct or '
             'delete them',
         )
     if status.quarantined:

@@ -206,9 +206,9 @@ class TombstoneStatus:
 class IndexStatus:
     """The last consistency check of the metadata's search index.
 
-    :ivar missing_entries: keys of records that the index lacked
+    :ivar missing_entries: names of records that the index lacked
     :ivar orphans: index entries that belonged to no record
-    :ivar lost_records: keys of records that have disappeared
+    :ivar lost_records: names of records that have disappeared
     """
 
     checked_seconds_ago: float | None = None
@@ -481,8 +481,8 @@ class AgentStatus:
     :ivar stale_reason: why this site rejects metadata writes
     :ivar write_errors: store -> why the last test write to it failed
     :ivar vector: this site's version vector
-    :ivar unreadable: record key -> why the record cannot be read
-    :ivar invalid_records: record key -> why other sites reject the record
+    :ivar unreadable: record name -> why the record cannot be read
+    :ivar invalid_records: record name -> why other sites reject the record
     :ivar sql: SQL event name -> count (see ``core.sql_events``)
     :ivar pulls: pull state -> number of required images in that state
     :ivar pulls_failing: required images that have failed for 15 minutes

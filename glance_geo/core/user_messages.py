@@ -16,6 +16,14 @@ ERROR_MAXIMUM = 160
 RETRY_AFTER = '5'
 """The ``Retry-After`` header of an HTTP 503 response, in seconds."""
 
+# Names in stored data cannot change. Output shows the glossary's terms for
+# those that mean nothing to operators.
+_SHOWN_NAMES = {
+    'holding': 'replica-report',
+    'holdings': 'replica-index',
+    'aside': 'quarantine',
+}
+
 _TRY_AGAIN = 'Try again later.'
 # {image} and {site} are noun phrases, such as "image 1-2-3" and "site paris".
 # {why} is the exception's public text in parentheses.
@@ -119,14 +127,21 @@ def read_forbidden_error(
     )
 
 
-def describe_record(key: str) -> str:
-    """Return the name by which tables and messages refer to a record.
+def describe_name(stored: str) -> str:
+    """Return the name by which output refers to a record kind or a field."""
+    return _SHOWN_NAMES.get(stored, stored)
 
-    This is the record's key, such as ``image/ID``, except for replica reports,
-    whose stored kind ``holding`` means nothing to operators.
+
+def describe_record(key: str) -> str:
+    """Return the name by which output refers to a record, such as
+    ``image/ID`` or ``replica-report/ID.NODE``.
+
+    :param key: ``KIND/ID``, or ``local/SITE/KIND/ID`` for a site's local state
     """
-    kind, _, name = key.partition('/')
-    return f'replica-report/{name}' if kind == 'holding' else key
+    parts = key.split('/')
+    kind = 2 if parts[0] == 'local' and len(parts) > 2 else 0
+    parts[kind] = describe_name(parts[kind])
+    return '/'.join(parts)
 
 
 def shorten(text: str, max_length: int = ERROR_MAXIMUM) -> str:

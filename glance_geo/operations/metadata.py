@@ -11,6 +11,7 @@ from glance_geo.core.interfaces.progress import (
     make_step_counter,
     with_progress,
 )
+from glance_geo.core.user_messages import describe_record
 from glance_geo.db.migration import copy
 from glance_geo.db.records.entries import RecordEntries
 from glance_geo.db.records.record_store import RecordStore
@@ -151,7 +152,7 @@ def compare(
 
 
 def _format_keys(record_keys: Collection[str]) -> str:
-    keys = list(record_keys)
+    keys = [describe_record(key) for key in record_keys]
     return ', '.join(keys[:_MAX_KEYS_IN_ERROR]) + (
         ', …' if len(keys) > _MAX_KEYS_IN_ERROR else ''
     )

@@ -30,7 +30,7 @@ from glance_geo.core.records.quarantine import (
 )
 from glance_geo.core.records.record import Record, Unreadable
 from glance_geo.core.records.resolution import resolved_values, visible_content
-from glance_geo.core.user_messages import describe_record
+from glance_geo.core.user_messages import describe_name, describe_record
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 
@@ -123,7 +123,7 @@ def get_details(records: RecordStore, id: str) -> QuarantineDetails:
         None
         if values is None
         else {
-            name: visible_content(value)
+            describe_name(name): visible_content(value)
             for name, value in sorted(values.items())
         },
     )

@@ -21,6 +21,7 @@ from glance_geo.core.interfaces.progress import (
 )
 from glance_geo.core.records import vectors
 from glance_geo.core.records.record import Context, includes, join
+from glance_geo.core.user_messages import describe_record
 from glance_geo.db.migration.read_only import BackendReader
 from glance_geo.db.records.record_store import AGENT_KINDS, RecordStore
 from glance_geo.operations import backups, metadata, record_files, stores
@@ -66,7 +67,7 @@ class RestoreResult:
         vectors; None if metadata was not restored
     :ivar needs_catch_up: the site must synchronize with other sites before it
         accepts writes
-    :ivar rejected: keys of the invalid records, which were quarantined
+    :ivar rejected: names of the invalid records, which were quarantined
     """
 
     made: str
@@ -200,7 +201,7 @@ def restore(
         )
     return dataclasses.replace(
         _make_result(backup, copied, images, records),
-        rejected=sorted(rejected),
+        rejected=sorted(map(describe_record, rejected)),
     )
 
 

@@ -14,6 +14,7 @@ from glance_geo.core.status import (
     StoreStatus,
     from_document,
 )
+from glance_geo.core.user_messages import describe_record
 from glance_geo.replication.cluster import membership
 
 # Maximum number of entries reported for each long list.
@@ -52,14 +53,19 @@ def metadata_status(site: str, records: SiteRecords) -> AgentStatus:
             for record in sites
             if (release := SiteInfo.from_record(record).release)
         },
-        unreadable=dict(sorted(records.unreadable.items())[:_MAX_LISTED]),
-        large_records=sorted(records.large)[:_MAX_LISTED],
+        unreadable={
+            describe_record(key): reason
+            for key, reason in sorted(records.unreadable.items())[:_MAX_LISTED]
+        },
+        large_records=[
+            describe_record(key) for key in sorted(records.large)[:_MAX_LISTED]
+        ],
         quarantined=[
             QuarantinedRecord(
                 id=entry.id,
                 kind=entry.kind,
                 peer=entry.peer,
-                key=entry.key,
+                key=describe_record(entry.key),
                 reason=entry.reason,
             )
             for entry in records.quarantine.pending(_MAX_LISTED)

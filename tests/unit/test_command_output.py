@@ -209,7 +209,7 @@ def test_the_status_fits_on_one_screen_for_any_cloud(status, alive, down):
 
 def test_the_long_status_names_what_the_summary_counts(status):
     status['peers'][0] = make_peer('rennes', reachable=False)
-    status['unreadable'] = {'holding/a.paris': 'bad checksum\x1b[2J'}
+    status['unreadable'] = {'replica-report/a.paris': 'bad checksum\x1b[2J'}
     status['workers'] = [{'name': 'gc', 'error': 'disk full'}, {'name': 'ok'}]
     sections = run(agent_status.Status, '--long')[1].split('\n\n')
     assert sections[3:6] == [

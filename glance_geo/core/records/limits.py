@@ -21,6 +21,7 @@ from glance_geo.core.records.families import (
     TAGS,
 )
 from glance_geo.core.records.record import REMOVED, ValueRemoval
+from glance_geo.core.user_messages import describe_name
 
 KIB = 1024
 """Bytes in a kibibyte."""
@@ -141,6 +142,6 @@ def display_name(field: str) -> str:
     text = (
         f'{_DISPLAY_NAMES.get(prefix + colon, prefix)} {name}'
         if colon
-        else field
+        else describe_name(field)
     )
     return text if len(text) <= 100 else f'{text[:100]}…'

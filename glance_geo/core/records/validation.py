@@ -28,6 +28,7 @@ from glance_geo.core.records.record import (
     ValueRemoval,
     covers,
 )
+from glance_geo.core.user_messages import describe_name, describe_record
 
 KINDS = frozenset(
     (
@@ -80,14 +81,15 @@ def check_record(incoming: Record) -> None:
         )
     if not is_key(incoming.key):
         raise errors.RecordInvalid(
-            f'the {incoming.kind} record has an invalid ID'
+            f'the {describe_name(incoming.kind)} record has an invalid ID'
         )
     if incoming.sealed and incoming.kind in fields.SELF_WRITTEN_KINDS:
         # No release writes these kinds in a format that a member site cannot
         # read.
         raise errors.RecordInvalid(
-            f'the {incoming.kind} record is rejected: it has the format of a '
-            'later release, so this site cannot verify which site wrote it'
+            f'the {describe_name(incoming.kind)} record is rejected: it has '
+            f'the format of a later release, so this site cannot verify which '
+            f'site wrote it'
         )
     _check_header(incoming)
     for context in (
@@ -124,8 +126,8 @@ def check_write(after: Record, changes: Mapping[str, Any]) -> None:
     """
     if not is_key(after.key):
         raise errors.RecordInvalid.public(
-            f'the ID is not valid for this {after.kind}: it is empty, too '
-            'long, or contains a NUL character'
+            f'the ID is not valid for this {describe_name(after.kind)}: it is '
+            f'empty, too long, or contains a NUL character'
         )
     for name, value in changes.items():
         if value is REMOVED or isinstance(value, ValueRemoval):
@@ -135,7 +137,7 @@ def check_write(after: Record, changes: Mapping[str, Any]) -> None:
             and fields.is_value(after.kind, name, value)
         ):
             raise errors.RecordInvalid.public(
-                f'{after.kind} {after.id}: the value of '
+                f'{describe_name(after.kind)} {after.id}: the value of '
                 f'{display_name(name)} has '
                 f'the wrong type, is out of range, or is nested too deeply'
             )
@@ -161,7 +163,8 @@ def _check_header(incoming: Record) -> None:
         or incoming.sealed
     ):
         raise errors.RecordInvalid(
-            f'the {incoming.kind} record is not a valid deletion marker'
+            f'the {describe_name(incoming.kind)} record is not a valid '
+            f'deletion marker'
         )
     if incoming.extra.get(REVOKED, _REVOCATIONS[0]) not in _REVOCATIONS:
         raise errors.RecordInvalid(
@@ -172,15 +175,15 @@ def _check_header(incoming: Record) -> None:
         or len(incoming.extra.get(collisions.REPLACES, ())) > _REPLACED_MAXIMUM
     ):
         raise errors.RecordInvalid(
-            f'the received {incoming.kind} record has malformed or oversized '
-            'data in its header'
+            f'the received {describe_name(incoming.kind)} record has '
+            f'malformed or oversized data in its header'
         )
     if incoming.kind in KINDS and (incoming.creation is None) == (
         incoming.kind in collisions.USER_KEYED_KINDS
     ):
         raise errors.RecordInvalid(
-            f'the received {incoming.kind} record is rejected: this kind of '
-            'record is invalid '
+            f'the received {describe_name(incoming.kind)} record is rejected: '
+            f'this kind of record is invalid '
             f'{"without" if incoming.creation is None else "with"} a '
             'creation stamp (the identifier of the write that created it)'
         )
@@ -189,8 +192,9 @@ def _check_header(incoming: Record) -> None:
         for creation in collisions.lineage_of(incoming)
     ):
         raise errors.RecordInvalid(
-            f'the received {incoming.kind} record is rejected: the random '
-            'identifier (nonce) assigned at its creation is invalid'
+            f'the received {describe_name(incoming.kind)} record is rejected: '
+            f'the random identifier (nonce) assigned at its creation is '
+            f'invalid'
         )
 
 
@@ -244,7 +248,8 @@ def requested_record(
         record = codec.decode(encoded)
         if record.key != key:
             raise errors.RecordInvalid(
-                f"the received record's key is not the requested key {key}"
+                f"the received record's key is not the requested key "
+                f'{describe_record(key)}'
             )
         check_received(record, now_us)
         yield record
@@ -263,7 +268,7 @@ def _check_field(incoming: Record, name: str, siblings: Siblings) -> None:
     if not fields.is_field(incoming.kind, name):
         raise errors.RecordInvalid(
             f'{name[:40]!r} is not a valid field name for a record of the '
-            f'kind {incoming.kind}'
+            f'kind {describe_name(incoming.kind)}'
         )
     for dot, value in siblings.items():
         if not covers(incoming.context, dot):

@@ -22,6 +22,7 @@ from glance_geo.core.interfaces.backend import (
     Repair,
     Term,
 )
+from glance_geo.core.user_messages import describe_record
 
 LOG = logging.getLogger(__name__)
 
@@ -158,6 +159,9 @@ def _log_result(result: IndexCheckResult) -> None:
                 '%d records %s: %s%s',
                 len(keys),
                 text,
-                ', '.join(map(repr, keys[:_MAX_LOGGED_KEYS])),
+                ', '.join(
+                    repr(describe_record(key))
+                    for key in keys[:_MAX_LOGGED_KEYS]
+                ),
                 ', ...' if len(keys) > _MAX_LOGGED_KEYS else '',
             )

@@ -28,6 +28,7 @@ from glance_geo.core.records import (
 from glance_geo.core.records.families import PREFETCHES, PROPERTIES, TAGS
 from glance_geo.core.records.record import PENDING, Record
 from glance_geo.core.records.resolution import resolve, resolved_values
+from glance_geo.core.user_messages import describe_record
 
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
@@ -190,7 +191,8 @@ def best_effort_terms(
         return list(of(record, numbered, size))
     except Exception as error:  # malformed fields can raise anything
         INCIDENTS.failed(
-            f'Indexing {record.key} (the record is stored but not listed)',
+            f'Indexing {describe_record(record.key)} (the record is stored '
+            f'but not listed)',
             repr(error),
             logging.ERROR,
         )

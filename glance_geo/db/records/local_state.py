@@ -17,6 +17,7 @@ from glance_geo.core.interfaces.backend import (
     Trait,
 )
 from glance_geo.core.records import stability_rounds
+from glance_geo.core.user_messages import describe_record
 
 LOG = logging.getLogger(__name__)
 
@@ -127,7 +128,7 @@ class LocalStateStore:
             except errors.RecordCorrupt as error:
                 LOG.error(
                     'Local state %s of site %s will be rebuilt because it %s',
-                    name,
+                    describe_record(name),
                     self._site,
                     error,
                 )
@@ -174,7 +175,8 @@ class LocalStateStore:
                 else self.decode_entry(name, result.entry, unite)
             )
         raise errors.BackendUnavailable(
-            f'cannot update local state {name}: too many concurrent writes'
+            f'cannot update local state {describe_record(name)}: too many '
+            f'concurrent writes'
         )
 
 

@@ -218,7 +218,7 @@ class QuarantineStore:
                 'Discarding old quarantine entry %s (values pruned from '
                 '%s): too many entries',
                 entry.id,
-                entry.key,
+                describe_record(entry.key),
             )
             self.discard(entry)
         self.add(PRUNED, key, reason, value)

@@ -530,7 +530,11 @@ class RecordStore(RecordEntries):
                 self._unconfirmed.add((kind, id))
                 return
             except errors.GeoError as error:
-                LOG.info('Cannot countersign %s %s: %s', kind, id, error)
+                LOG.info(
+                    'Cannot countersign %s: %s',
+                    describe_record(f'{kind}/{id}'),
+                    error,
+                )
 
     def _receive_edge_marker(self, marker: Record, is_bootstrap: bool) -> bool:
         """Handle a deletion marker that no core site has signed.
@@ -684,6 +688,6 @@ class RecordStore(RecordEntries):
             LOG.info(
                 'Cannot store the merged versions of %s; the next read will '
                 'retry: %s',
-                record.key,
+                describe_record(record.key),
                 error,
             )

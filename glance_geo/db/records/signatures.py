@@ -36,6 +36,7 @@ from glance_geo.core.records.record import (
 )
 from glance_geo.core.roles import Role
 from glance_geo.core.site_info import SiteInfo
+from glance_geo.core.user_messages import describe_name
 from glance_geo.db.records.entries import UNREADABLE, RecordEntries
 
 # An edge site must leave space in a record for the writes of core sites.
@@ -216,8 +217,8 @@ class RecordSignatures:
                 else errors.WriteForbidden
             )
             raise error.public(
-                f'cannot change {after.kind} {after.id} at the edge site '
-                f'{self._site}: {denial}'
+                f'cannot change {describe_name(after.kind)} {after.id} at the '
+                f'edge site {self._site}: {denial}'
             )
 
     def _with_signed_home(self, record: Record) -> Record:

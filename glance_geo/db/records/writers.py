@@ -24,6 +24,7 @@ from glance_geo.core.records.record import (
     assign_counter,
     renumber,
 )
+from glance_geo.core.user_messages import describe_record
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.fence import Fence
 from glance_geo.db.records.identity import Identity
@@ -408,7 +409,7 @@ class NumberingWriter:
                 LOG.error(
                     'Cannot prepare record %s for replication after the '
                     'metadata was restored: %s',
-                    key,
+                    describe_record(key),
                     error,
                 )
                 return
@@ -428,8 +429,8 @@ class NumberingWriter:
                 self.refresh()
                 entry = self._backend.get(key)
         raise errors.BackendUnavailable(
-            f'cannot renumber {key}: {_ATTEMPTS} attempts conflicted with '
-            'concurrent writers'
+            f'cannot renumber {describe_record(key)}: {_ATTEMPTS} attempts '
+            f'conflicted with concurrent writers'
         )
 
 

@@ -19,6 +19,7 @@ from glance_geo.core.records import codec, stability_rounds, validation
 from glance_geo.core.records.pages import RecordPage
 from glance_geo.core.records.record import Context, Record, Unreadable
 from glance_geo.core.topology import Address
+from glance_geo.core.user_messages import describe_record
 from glance_geo.replication.api.work_timer import WorkTimer
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.pki.certificates import Certificate
@@ -76,7 +77,7 @@ def encode_for_peer(
             continue
         assert isinstance(record, Record)
         INCIDENTS.failed(
-            f'Sending {record.key}',
+            f'Sending {describe_record(record.key)}',
             f'the record is too large to replicate ({len(encoded)} bytes)',
             logging.ERROR,
         )

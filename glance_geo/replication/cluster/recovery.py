@@ -29,6 +29,7 @@ from glance_geo.core.records.resolution import (
     resolved_values,
 )
 from glance_geo.core.records.revert import UndoEntry
+from glance_geo.core.user_messages import describe_record
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.trashed_data import (
     DataFinder,
@@ -138,7 +139,7 @@ class Recovery:
                 LOG.warning(
                     'A change of the retired site %s to %s: %s',
                     site,
-                    result.key,
+                    describe_record(result.key),
                     result.error or result.outcome,
                 )
 

@@ -36,7 +36,7 @@ from glance_geo.core.replicas.lookup import (
 )
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import pruned_key
-from glance_geo.core.user_messages import shorten
+from glance_geo.core.user_messages import describe_name, shorten
 from glance_geo.replication.cluster.membership import (
     nodes_at,
     retired,
@@ -85,7 +85,7 @@ def record_lister(
         except errors.BackendUnavailable as error:
             LOG.warning(
                 'Continuing with an incomplete list of %s records: %s',
-                kind,
+                describe_name(kind),
                 error,
             )
             return records.list(kind)

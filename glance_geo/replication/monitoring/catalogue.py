@@ -16,6 +16,7 @@ from glance_geo.core.records.limits import display_name
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import conflicts, resolved_values
 from glance_geo.core.replicas.model import Replica
+from glance_geo.core.user_messages import describe_record
 
 PAGE = 20
 """Number of images on one page of the status page."""
@@ -86,7 +87,7 @@ class Catalogue:
                 self._note_transfer(report.image)
 
     def invalid(self) -> dict[str, str]:
-        """Return {key: reason} for up to 100 stored records that fail
+        """Return {record name: reason} for up to 100 stored records that fail
         validation.
 
         The records are read again, so the result is empty once they have been
@@ -105,7 +106,7 @@ class Catalogue:
                 # A concurrent update from the record watcher is newer.
                 if self._invalid.get(key) == keys[key]:
                     del self._invalid[key]
-        return reasons
+        return {describe_record(key): why for key, why in reasons.items()}
 
     def prune(self) -> None:
         """Remove the entries that have ended without a change of a record.

@@ -43,6 +43,7 @@ from glance_geo.core.records.observed_time import NOT_STARTED_US
 from glance_geo.core.records.record import Record, includes
 from glance_geo.core.records.resolution import acknowledge_deletion
 from glance_geo.core.records.stability_rounds import Round
+from glance_geo.core.user_messages import describe_record
 from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.cluster.recovery import Recovery
 from glance_geo.replication.cluster.site_record import (
@@ -289,7 +290,7 @@ def _prune_record(records: SiteRecords, record: Record) -> bool:
         LOG.warning(
             'Record %s had %d bytes, above the size limit: its conflicting '
             "values were moved to this site's quarantine",
-            record.key,
+            describe_record(record.key),
             len(codec.encode(record)),
         )
     return changed

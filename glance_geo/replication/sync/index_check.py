@@ -3,12 +3,13 @@
 the anti-entropy interval.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import IndexCheckResult
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.status import IndexStatus
+from glance_geo.core.user_messages import describe_record
 from glance_geo.replication.runtime.runtime import Runtime
 
 # Maximum number of keys per list in the status.
@@ -17,6 +18,10 @@ _MAX_LISTED = 100
 _WAIT_SECONDS = 30.0
 # A failed check raises an alert, which must end soon after its cause.
 _RETRY_SECONDS = 300.0
+
+
+def _listed(keys: Sequence[str]) -> list[str]:
+    return [describe_record(key) for key in keys[:_MAX_LISTED]]
 
 
 class PeriodicIndexCheck:
@@ -86,8 +91,8 @@ class PeriodicIndexCheck:
             else round(self._clock.monotonic() - self._at, 1),
             entries=last.entries,
             repaired=self._repaired,
-            missing_entries=last.missing_entries[:_MAX_LISTED],
-            orphans=last.orphans[:_MAX_LISTED],
-            lost_records=sorted(self._lost)[:_MAX_LISTED],
+            missing_entries=_listed(last.missing_entries),
+            orphans=_listed(last.orphans),
+            lost_records=_listed(sorted(self._lost)),
             error=self._error,
         )

@@ -30,6 +30,7 @@ from glance_geo.core.interfaces.backend import (
     Trait,
 )
 from glance_geo.core.interfaces.backend_state import BackendState, StateReader
+from glance_geo.core.user_messages import describe_record
 from glance_geo.db.backends.redis import durability, scripts
 from glance_geo.db.backends.redis.address import RedisAddress, parse
 from glance_geo.db.backends.redis.layout import (
@@ -131,8 +132,8 @@ class RedisBackend(MetadataBackend, StateReader):
     ) -> PutResult:
         if '\0' in key:
             raise ValueError(
-                f'cannot write the metadata key {key!r} to Redis: the key '
-                'contains a zero byte'
+                f'cannot write the metadata key {describe_record(key)!r} to '
+                f'Redis: the key contains a zero byte'
             )
         positions = [
             [

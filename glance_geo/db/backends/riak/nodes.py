@@ -12,6 +12,7 @@ from typing import Any
 
 from glance_geo import logs
 from glance_geo.core import errors
+from glance_geo.core.user_messages import describe_record
 from glance_geo.db.backends.riak import (
     client_import,
     connection,
@@ -178,7 +179,7 @@ class RiakNodePool:
         """
         if time.monotonic() < self._skipped_until.get(key, 0.0):
             raise errors.BackendUnavailable(
-                f'Riak: a recent read of {key} timed out'
+                f'Riak: a recent read of {describe_record(key)} timed out'
             )
         try:
             return self.call(call, 2)

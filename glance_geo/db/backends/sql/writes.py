@@ -21,6 +21,7 @@ from glance_geo.core.interfaces.backend import (
     Repair,
     Term,
 )
+from glance_geo.core.user_messages import describe_record
 from glance_geo.db.backends.sql import tables
 from glance_geo.db.backends.sql.tables import ENTRIES, NUMBERS, TERMS
 
@@ -122,8 +123,8 @@ def _check_lengths(key: str, postings: frozenset[Posting]) -> None:
             or len(f'{index}{key}'.encode()) + len(term) > _MAX_POSTING_BYTES
         ):
             raise errors.RecordInvalid.public(
-                f'the ID, name or owner of {key[:80]} is too long for an '
-                'index of the SQL database'
+                f'the ID, name or owner of {describe_record(key)[:80]} is too '
+                f'long for an index of the SQL database'
             )
 
 

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from glance_geo.core import errors
+from glance_geo.core.user_messages import describe_record
 from glance_geo.db.backends import schema_version
 from glance_geo.db.backends.sqlite import rows
 from glance_geo.disk import free_space, ownership, probe, sqlite
@@ -344,7 +345,7 @@ class SQLiteFile:
                 LOG.error(
                     'Record %s will not appear in lists until it is written '
                     'again, because its index terms are damaged',
-                    key,
+                    describe_record(key),
                 )
                 continue
             connection.executemany(
