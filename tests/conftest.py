@@ -14,11 +14,11 @@ import tqdm
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / 'tools'))
 
-from geolab import apart, layout, planning, processes  # noqa: E402
+from geolab import isolation, layout, planning, processes  # noqa: E402
 
 # Isolate the tests from a real site that may run on this machine. This must
 # precede the import of stevedore, which then chooses its cache directory.
-apart.become_apart()
+isolation.isolate_process()
 
 from glance_geo.db.records import fence  # noqa: E402
 from tests.support import kubo, library_costs, preloaded, seeds  # noqa: E402
@@ -71,12 +71,12 @@ def pytest_collection_finish():
 
 @pytest.fixture(scope='session', autouse=True)
 def fences(tmp_path_factory):
-    """Keep this process's fence files apart from those of other workers."""
+    """Keep this process's fence files separate from those of other workers."""
     fence.DEFAULT_DIRECTORY = str(tmp_path_factory.mktemp('fences'))
 
 
 @pytest.fixture(autouse=True)
-def nothing_was_told():
+def reset_log_deduplication():
     """Reset log deduplication, so that each test sees its own messages."""
     for name, module in list(sys.modules.items()):
         if name.startswith('glance_geo.') and hasattr(module, 'INCIDENTS'):
@@ -92,7 +92,7 @@ def rng(request):
 @pytest.fixture(scope='session')
 def nodes(tmp_path_factory):
     """Two IPFS nodes that are peers."""
-    kubo.needed()
+    kubo.skip_if_unavailable()
     daemons = kubo.network(tmp_path_factory.mktemp('kubo'), 2)
     yield daemons
     for daemon in daemons:
@@ -102,7 +102,7 @@ def nodes(tmp_path_factory):
 @pytest.fixture(scope='session')
 def lossy(tmp_path_factory):
     """An IPFS node whose API allows removing blocks."""
-    kubo.needed()
+    kubo.skip_if_unavailable()
     daemon = kubo.Kubo(tmp_path_factory.mktemp('lossy'))
     path = daemon.directory / 'ipfs' / 'config'
     config = json.loads(path.read_text())

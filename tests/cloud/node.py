@@ -183,22 +183,22 @@ class Node:
         if self.process is not None:
             os.kill(self.process.pid, signal.SIGSTOP)
         else:
-            self.agent_program.process.stall()
+            self.agent_program.process.pause()
 
     def resume(self):
         """Continue the agent if it is suspended."""
         if self.process is not None:
             os.kill(self.process.pid, signal.SIGCONT)
         elif self.is_suspended:
-            self.agent_program.process.go_on()
+            self.agent_program.process.resume()
 
     @property
     def is_suspended(self):
         process = self.agent_program and self.agent_program.process
-        return bool(process and process.stands)
+        return bool(process and process.is_paused)
 
     def lose_notifications(self):
-        """Drop the datagrams that tell the agent of a local write, until it
+        """Drop the datagrams that notify the agent of a local write, until it
         restarts; only in simulated time.
         """
         servers = self._environment.network.servers

@@ -93,7 +93,7 @@ def test_a_concurrent_election_has_one_winner(site):
         third.send_heartbeat(None),
     )  # they see that the first is gone
     for _ in range(10):
-        site.engine.meanwhile = lambda: third.send_heartbeat(None)
+        site.backend.meanwhile = lambda: third.send_heartbeat(None)
         second.send_heartbeat(None)
         assert len(site.leaders) <= 1
         site.wait(AT_SITE.interval)
@@ -147,7 +147,7 @@ class Work:
 
     def __init__(self, site, name):
         self.node = site.start(name)
-        self.records = RecordStore(site.engine, 'paris')
+        self.records = RecordStore(site.backend, 'paris')
         self._standing = SiteRecordPublisher(
             LocalNode('paris', name, '', lambda: None, lambda: 0, None),
             leader_only(self.records, lambda: self.node.is_leader),
@@ -160,7 +160,7 @@ class Work:
         self._standing.announce()
 
     @property
-    def said(self):
+    def reported_leader(self):
         """The node name in the site record."""
         return resolved_values(self.records.get('site', 'paris'))['site'][
             'node'
@@ -170,11 +170,11 @@ class Work:
 def test_a_stalled_leader_changes_nothing(site):
     first, second = (Work(site, name) for name in NAMES[:2])
     first.announce()
-    assert second.said == NAMES[0]
+    assert second.reported_leader == NAMES[0]
     take_over(site, second.node)
     second.announce()
     first.announce()
-    assert first.said == NAMES[1]
+    assert first.reported_leader == NAMES[1]
 
 
 def test_a_leader_stalled_during_a_write_changes_nothing(site):
@@ -184,12 +184,12 @@ def test_a_leader_stalled_during_a_write_changes_nothing(site):
         take_over(site, second.node)
         second.announce()
 
-    site.engine.meanwhile = meanwhile
+    site.backend.meanwhile = meanwhile
     first.announce()
-    if Trait.COMPARE_AND_SET in site.engine.traits:
-        assert first.said == NAMES[1]
+    if Trait.COMPARE_AND_SET in site.backend.traits:
+        assert first.reported_leader == NAMES[1]
     second.announce()  # the leader repeats this periodically
-    assert first.said == NAMES[1]
+    assert first.reported_leader == NAMES[1]
 
 
 def test_a_former_leader_collects_no_tombstones(site):
@@ -197,7 +197,7 @@ def test_a_former_leader_collects_no_tombstones(site):
     records = first.records
     records.update('task', 'x', lambda present: {'deleted': True})
     (record,) = [task for task in records.list('task')]
-    token = site.engine.get(record.key).token
+    token = site.backend.get(record.key).token
     led = leader_only(records, lambda: first.node.is_leader)
     take_over(site, second.node)
     assert not led.gc.compact_tombstone(record, token)

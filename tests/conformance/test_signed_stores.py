@@ -40,7 +40,7 @@ location_keys_file = {directory}/location.keys
 
 @pytest.fixture(scope='module')
 def node(tmp_path_factory):
-    kubo.needed()
+    kubo.skip_if_unavailable()
     daemon = kubo.Kubo(tmp_path_factory.mktemp('ipfs') / 'n').start()
     yield daemon
     daemon.kill()
@@ -123,7 +123,7 @@ def test_p3_a_listed_location_is_read_and_deleted_without_its_key(store, rng):
     store.delete(url)
 
 
-def test_an_upload_without_metadata_says_when_to_retry(store, monkeypatch):
+def test_an_upload_without_metadata_reports_when_to_retry(store, monkeypatch):
     """The outage begins after Glance's last call of the data API."""
 
     def fail(conf, image):

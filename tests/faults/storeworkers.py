@@ -23,7 +23,7 @@ _MAX_LIVE_IMAGES = 25  # maximum live images per writer
 
 
 def small():
-    """Make packs and blocks small, so that every step comes often."""
+    """Make packs and blocks small, so that every step occurs often."""
     packs.PACK_MAXIMUM = 600_000
     compact._SMALL = 100_000
     compact._SMALL_PACKS = 3

@@ -286,7 +286,7 @@ def test_p4_index_check_repairs_sqlite_listings(store, path, rng, what):
         'DELETE FROM terms',
     ],
 )
-def test_p4_lost_rows_of_sqlites_index_come_back(store, path, damage):
+def test_p4_lost_rows_of_sqlites_index_are_restored(store, path, damage):
     sql(path, damage)
     check_lists(store)
 

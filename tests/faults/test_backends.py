@@ -118,7 +118,7 @@ def test_p7_tls_with_certificates_of_both_sides(tmp_path):
 
 
 def test_p1_acknowledged_writes_survive_repeated_kills(server, data_api, rng):
-    """Writers go on while the server is killed and started again."""
+    """Writers continue while the server is killed and started again."""
     acknowledged, stop = [], threading.Event()
     numbers = iter(range(1_000_000))
 
@@ -299,7 +299,7 @@ def test_sqlite_that_is_locked_for_long_is_503(tmp_path, monkeypatch):
     blocker.execute('BEGIN IMMEDIATE')
     with pytest.raises(webob.exc.HTTPServiceUnavailable):
         data_api.image_create(ADMIN, image(2))
-    assert data_api.image_get(ADMIN, image(1)['id'])  # reads go on
+    assert data_api.image_get(ADMIN, image(1)['id'])  # reads continue
     blocker.execute('ROLLBACK')
     data_api.image_create(ADMIN, image(2))
 

@@ -62,10 +62,12 @@ def child(fence, number):
     return pid
 
 
-@pytest.mark.parametrize('told', [True, False])
-def test_p1_child_waits_only_until_the_thread_unlocks(told, fence, tmp_path):
+@pytest.mark.parametrize('runs_fork_hooks', [True, False])
+def test_p1_child_waits_only_until_the_thread_unlocks(
+    runs_fork_hooks, fence, tmp_path
+):
     with locked_by_thread(str(tmp_path / 'number')):
-        if not told:  # as after the fork of a server in C
+        if not runs_fork_hooks:  # as after the fork of a server in C
             forks.CLOSE_ON_FORK.clear()
         pid = child(fence, 7)
     assert exits_cleanly(pid)

@@ -43,7 +43,7 @@ def contents(directory):
     return {path.name: path.read_bytes() for path in directory.iterdir()}
 
 
-def put_back_in_place(directory, files):
+def restore_in_place(directory, files):
     """Restore older contents into the same inodes, like ``cp`` or a volume
     snapshot.
     """
@@ -54,8 +54,8 @@ def put_back_in_place(directory, files):
         (directory / name).write_bytes(data)
 
 
-def put_back_database(directory, files):
-    put_back_in_place(
+def restore_database(directory, files):
+    restore_in_place(
         directory,
         {
             'm.db-number': (directory / 'm.db-number').read_bytes(),
@@ -68,7 +68,7 @@ def put_back_database(directory, files):
     )
 
 
-def put_back_beside(directory, files):
+def restore_by_rename(directory, files):
     """Replace the database with a new inode, like ``mv``."""
     (directory / 'new').write_bytes(files['m.db'])
     for end in ('-wal', '-shm'):
@@ -81,7 +81,7 @@ def put_back_beside(directory, files):
 
 @pytest.mark.parametrize('writes', [(1, 0, 0), (31, 1, 3), (32, 40, 5)])
 @pytest.mark.parametrize(
-    'way', (put_back_in_place, put_back_database, put_back_beside)
+    'way', (restore_in_place, restore_database, restore_by_rename)
 )
 def test_p4_no_sequence_number_is_reused_after_restores(tmp_path, way, writes):
     """Each restore of one backup is detected, whatever was written between."""

@@ -87,7 +87,7 @@ def test_p4_partitioned_node_never_reports_not_found(riak):
     }
 
 
-def test_p1_a_node_that_is_cut_off_takes_no_write_alone(riak):
+def test_p1_a_disconnected_node_accepts_no_write(riak):
     alone = open_riak(riak, 4)
     riak.ring.apart = {4}
     with pytest.raises(errors.BackendUnavailable, match='pw_val_unsatisfied'):
@@ -108,7 +108,7 @@ def test_p4_writes_during_a_partition_are_readable_after_healing(riak):
     }
 
 
-def test_p4_an_overwritten_value_does_not_come_back_with_its_node(riak):
+def test_p4_an_overwritten_value_does_not_reappear_with_its_node(riak):
     fill(riak)
     riak.kill(1)
     made = open_riak(riak, 0)

@@ -130,8 +130,9 @@ if pid == 0:
     try:
         store.refs.all() if sys.argv[2] == 'reads' else put(1)
     except errors.StoreUnusable as error:
-        told = 'lazy-apps' in str(error) and 'rebuild-index' not in str(error)
-        os._exit(7 if told else 8)
+        text = str(error)
+        is_explained = 'lazy-apps' in text and 'rebuild-index' not in text
+        os._exit(7 if is_explained else 8)
     finally:
         os._exit(9)
 assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 7
@@ -174,15 +175,15 @@ def put(number, meanwhile=lambda: None):
 
 
 def meet():
-    os.write(say, b'.')
-    os.read(hear, 1)
+    os.write(outgoing, b'.')
+    os.read(incoming, 1)
 
 
 store = ChunkStore(sys.argv[1])
 put(0)
 ours, theirs = os.pipe(), os.pipe()
 pid = os.fork()
-hear, say = (ours[0], theirs[1]) if pid else (theirs[0], ours[1])
+incoming, outgoing = (ours[0], theirs[1]) if pid else (theirs[0], ours[1])
 put(1 if pid else 2, meet)
 if pid:
     assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0

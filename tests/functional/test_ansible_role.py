@@ -99,7 +99,9 @@ class Control:
 
 
 def states(sites):
-    return {name: machine.must(STATE) for name, machine in sites.items()}
+    return {
+        name: machine.check_output(STATE) for name, machine in sites.items()
+    }
 
 
 def soon_serves(machine, name):
@@ -121,16 +123,22 @@ def one_command_gives_a_cloud(control, sites):
         assert serves(machine, f'old-{site}')
         for name in ('new', *(f'old-{s}' for s in sites if s != site)):
             soon_serves(machine, name)
-    assert 'complete' in sites['nantes'].must(
+    assert 'complete' in sites['nantes'].check_output(
         AS_ALICE + 'openstack image replica list new'
     )
-    namespaces = sites['paris'].must(
+    namespaces = sites['paris'].check_output(
         AS_ALICE + 'openstack image metadef namespace list -f value'
     )
     assert 'OS::Compute::Libvirt' in namespaces
-    assert not sites['paris'].must('glance-geo conflicts list -f value')
-    assert sites['rennes'].must('ls /srv/images'), 'the old copy is kept'
-    assert not sites['paris'].must('find ~/glance-geo-ca -name site.key')
+    assert not sites['paris'].check_output(
+        'glance-geo conflicts list -f value'
+    )
+    assert sites['rennes'].check_output('ls /srv/images'), (
+        'the old copy is kept'
+    )
+    assert not sites['paris'].check_output(
+        'find ~/glance-geo-ca -name site.key'
+    )
     until(lambda: not sites['paris'].run('glance-geo check').returncode, 300)
 
 
@@ -158,9 +166,11 @@ def a_missing_ca_is_not_replaced(control, sites):
     )
     control.group |= yaml.safe_load(example)['glance_geo']
     control.group['vars']['vault_redis_password'] = stock_cloud.REDIS_PASSWORD
-    sites['paris'].must('mv glance-geo-ca unmounted')
+    sites['paris'].check_output('mv glance-geo-ca unmounted')
     control.fails('has no certificate authority', '-l lyon')
-    sites['paris'].must('[ ! -e glance-geo-ca ]; mv unmounted glance-geo-ca')
+    sites['paris'].check_output(
+        '[ ! -e glance-geo-ca ]; mv unmounted glance-geo-ca'
+    )
 
 
 def half_a_site_is_not_migrated(control, sites):
@@ -168,27 +178,27 @@ def half_a_site_is_not_migrated(control, sites):
 
 
 def a_fourth_site_joins_after_an_interruption(control, sites):
-    api_pid = sites['paris'].must(API_PID)
+    api_pid = sites['paris'].check_output(API_PID)
     # paris now has the new peer in its file, but has not restarted its agent.
     control.kill_at('Enable the /v2/geo API', '-l paris,site_lyon')
     assert sites['lyon'].run('systemctl start glance-api').returncode
     assert control.play() == {'paris', 'rennes', 'lyon', 'lyon-b'}
-    assert sites['paris'].must(API_PID) == api_pid
+    assert sites['paris'].check_output(API_PID) == api_pid
     soon_serves(sites['rennes'], 'old-lyon')
     soon_serves(sites['lyon'], 'old-nantes')
-    assert not sites['lyon'].must('glance-geo conflicts list -f value')
-    sites['lyon'].must(AS_ALICE + DOWNLOAD_AT_SECOND_NODE)
+    assert not sites['lyon'].check_output('glance-geo conflicts list -f value')
+    sites['lyon'].check_output(AS_ALICE + DOWNLOAD_AT_SECOND_NODE)
 
 
 def no_secret_was_logged(control, sites):
     secrets = [
         stock_cloud.DATABASE_PASSWORD,
         stock_cloud.REDIS_PASSWORD,
-        sites['paris'].must('cat login/glance.password').strip(),
+        sites['paris'].check_output('cat login/glance.password').strip(),
     ]
     logs = ''.join(control.logs)
     for machine in sites.values():
-        logs += machine.must('journalctl --all')
+        logs += machine.check_output('journalctl --all')
         for name in ('site.key', 'location.keys'):
             key = machine.path(f'/etc/glance-geo/{name}').read_bytes()
             secrets.append(max(key.decode().split(), key=len))
@@ -199,7 +209,7 @@ def no_secret_was_logged(control, sites):
 @pytest.mark.long
 @pytest.mark.root
 def test_the_role_joins_stock_glances_into_one_cloud(tmp_path):
-    machines.needed()
+    machines.skip_if_unavailable()
     with machines.Network() as network:
         operator = reader.Reader(network, tmp_path)
         stock_cloud.start_three_sites(operator)
@@ -218,32 +228,37 @@ def test_the_role_joins_stock_glances_into_one_cloud(tmp_path):
 def the_previous_release_writes_data(control, sites, archive):
     paris, nantes = sites['paris'], sites['nantes']
     control.machine.path('/root/old.tar').write_bytes(archive)
-    control.machine.must('mv glance_geo new; tar -xf old.tar')
+    control.machine.check_output('mv glance_geo new; tar -xf old.tar')
     for machine in sites.values():
-        machine.must('apt-get install -dy python3-httpx', online=True)
+        machine.check_output('apt-get install -dy python3-httpx', online=True)
     control.play()
     for name in ('shared', 'deleted'):
         upload(nantes, name, '--tag old --property geo_policy=everywhere')
         soon_serves(paris, name)
-    nantes.must(
+    nantes.check_output(
         'openstack image delete deleted\n'
         '. ~/login/as admin admin; openstack image add project shared admin\n'
         'systemctl stop glance-geo-agent'
     )
     for machine in (paris, nantes):
-        machine.must(
+        machine.check_output(
             f'{AS_ALICE}openstack image set --os-distro $HOSTNAME shared'
         )
-    nantes.must('systemctl start glance-geo-agent')
-    until(lambda: 'os_distro' in paris.must('glance-geo conflicts list'), 300)
+    nantes.check_output('systemctl start glance-geo-agent')
+    until(
+        lambda: 'os_distro' in paris.check_output('glance-geo conflicts list'),
+        300,
+    )
 
 
 def upgrade(control, machine):
     old_version = f' {previous_release.VERSION}\n'
-    assert machine.must('glance-geo --version').endswith(old_version)
-    machine.must('glance-geo backup create /mnt/backup/before-upgrade')
+    assert machine.check_output('glance-geo --version').endswith(old_version)
+    machine.check_output('glance-geo backup create /mnt/backup/before-upgrade')
     assert control.play(f'-l {machine.name}') == {machine.name}
-    assert not machine.must('glance-geo --version').endswith(old_version)
+    assert not machine.check_output('glance-geo --version').endswith(
+        old_version
+    )
 
 
 def mixed_releases_exchange_images(new, old):
@@ -256,35 +271,37 @@ def mixed_releases_exchange_images(new, old):
 
 def all_data_is_readable(sites):
     names = ['shared', 'paris', 'nantes', *(f'old-{site}' for site in sites)]
-    trashed = sites['paris'].must('glance-geo trash list -f value -c id')
-    sites['paris'].must(f'glance-geo trash restore {trashed}')
+    trashed = sites['paris'].check_output(
+        'glance-geo trash list -f value -c id'
+    )
+    sites['paris'].check_output(f'glance-geo trash restore {trashed}')
     for machine in sites.values():
         for name in (*names, 'deleted'):
             soon_serves(machine, name)
     for machine in sites.values():
-        machine.must('glance-geo store check; glance-geo audit')
-        machine.must('systemctl start glance-geo-backup')
+        machine.check_output('glance-geo store check; glance-geo audit')
+        machine.check_output('systemctl start glance-geo-backup')
         until(lambda m=machine: not m.run('glance-geo check').returncode, 300)
 
 
 @pytest.mark.long
 @pytest.mark.root
 def test_the_role_upgrades_one_site_at_a_time(tmp_path):
-    machines.needed()
+    machines.skip_if_unavailable()
     archive = previous_release.archive()
     with machines.Network() as network:
         operator = reader.Reader(network, tmp_path)
         stock_cloud.start_three_sites(operator)
         control, sites = Control(network, operator, tmp_path), operator.sites
         the_previous_release_writes_data(control, sites, archive)
-        before = sites['paris'].must(CATALOGUE)
-        control.machine.must('rm -r glance_geo; mv new glance_geo')
+        before = sites['paris'].check_output(CATALOGUE)
+        control.machine.check_output('rm -r glance_geo; mv new glance_geo')
         upgrade(control, sites['paris'])
-        assert sites['paris'].must(CATALOGUE) == before
+        assert sites['paris'].check_output(CATALOGUE) == before
         mixed_releases_exchange_images(sites['paris'], sites['nantes'])
         upgrade(control, sites['rennes'])
         upgrade(control, sites['nantes'])
         for machine in sites.values():
-            after = machine.must(CATALOGUE)
+            after = machine.check_output(CATALOGUE)
             assert {*before.splitlines()} <= {*after.splitlines()}
         all_data_is_readable(sites)

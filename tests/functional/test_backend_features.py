@@ -224,7 +224,7 @@ def test_disconnected_site(supported, lab, rennes):
     image = rennes.create(data=b'disconnected')
     lab.isolate('rennes')
     try:
-        with lab.database_cut_off('refused'):
+        with lab.database_disconnected('refused'):
             rennes.create(status=201 if supported else 503)
             assert rennes.read(image).status_code == (
                 200 if supported else 503

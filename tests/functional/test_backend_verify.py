@@ -88,7 +88,7 @@ def test_a_comment_after_a_redis_url_does_not_select_the_real_keys(tmp_path):
         assert result.returncode == 0, result.stdout
 
 
-def test_nothing_remains_beside_an_sqlite_database(tmp_path):
+def test_no_files_remain_next_to_an_sqlite_database(tmp_path):
     (directory := tmp_path / 'data').mkdir()
     url = f'sqlite:///{directory}/metadata.db'
     result = verify(configuration(tmp_path, '', url))

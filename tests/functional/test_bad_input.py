@@ -179,7 +179,7 @@ def test_lab_down_stops_all_processes_after_a_crash(tmp_path):
 
 
 @pytest.mark.parametrize(
-    'arguments, says',
+    'arguments, expected_text',
     [
         (('up', '--metadata', 'nosuch'), 'nosuch'),
         (('status',), 'no lab in'),
@@ -187,7 +187,7 @@ def test_lab_down_stops_all_processes_after_a_crash(tmp_path):
         (('up', '--wan', 'speed=3'), 'speed'),
     ],
 )
-def test_lab_errors_are_one_line(tmp_path, arguments, says):
+def test_lab_errors_are_one_line(tmp_path, arguments, expected_text):
     result = subprocess.run(
         [
             sys.executable,
@@ -201,7 +201,9 @@ def test_lab_errors_are_one_line(tmp_path, arguments, says):
         text=True,
     )
     assert result.returncode == 1
-    assert says in result.stderr and len(result.stderr.splitlines()) == 1
+    assert (
+        expected_text in result.stderr and len(result.stderr.splitlines()) == 1
+    )
 
 
 def test_glance_geo_errors_are_one_line(lab):

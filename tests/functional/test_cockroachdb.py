@@ -82,7 +82,7 @@ def conditional_updates(api, writers, turns):
 
 
 @pytest.fixture
-def told(monkeypatch):
+def emitted(monkeypatch):
     """The events emitted for the metrics."""
     events = []
     monkeypatch.setattr('glance_geo.db.sql.events.emit', events.append)
@@ -116,7 +116,7 @@ def test_p1_one_of_many_takes_the_import_lock(api):
     'name', ['image_create', 'image_tag_create', 'task_create', 'image_update']
 )
 def test_p1_a_commit_without_a_response_is_applied_exactly_once(
-    connect, database, proxy, name, where, told
+    connect, database, proxy, name, where, emitted
 ):
     api = connect(through(database, proxy))
     image = new_image(api)
@@ -139,7 +139,7 @@ def test_p1_a_commit_without_a_response_is_applied_exactly_once(
         for text in proxy.asked[before:]
     )
     assert commits == (2 if where == 'before' else 1)
-    assert told == (
+    assert emitted == (
         ['sql:aborted', 'sql:retry']
         if where == 'before'
         else ['sql:committed']
@@ -201,7 +201,7 @@ def test_without_markers_a_lost_answer_is_503_and_never_repeated(
 
 
 def test_an_unknown_commit_outcome_is_503_and_never_retried(
-    connect, database, proxy, monkeypatch, told
+    connect, database, proxy, monkeypatch, emitted
 ):
     api = connect(through(database, proxy))
     image = new_image(api)
@@ -214,7 +214,7 @@ def test_an_unknown_commit_outcome_is_503_and_never_retried(
         webob.exc.HTTPServiceUnavailable, match='unknown whether'
     ):
         api.image_tag_create(ADMIN, image, 'maybe')
-    assert told == ['sql:unknown', 'sql:failure']
+    assert emitted == ['sql:unknown', 'sql:failure']
     assert api.image_tag_get_all(ADMIN, image) == []
 
 
@@ -264,7 +264,7 @@ def test_an_unresponsive_node_times_out(connect, database, proxy):
         api.image_get(ADMIN, image)
 
 
-def test_no_quorum_for_writes_is_503_and_reads_go_on(connect, database):
+def test_no_quorum_for_writes_is_503_and_reads_continue(connect, database):
     """A lock that is never released simulates a lost quorum."""
     api = connect(f'{database}&{_SHORT_TIMEOUT}', seconds=1.0)
     image = new_image(api)

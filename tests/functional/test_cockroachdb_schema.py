@@ -372,7 +372,7 @@ def test_least_privilege_is_enough(tmp_path):
 
 
 @pytest.mark.parametrize(
-    'change, said',
+    'change, expected_text',
     [
         (lambda url: url.set(port=1), 'refused'),
         (lambda url: url.set(database='nosuchdb'), 'nosuchdb'),
@@ -388,10 +388,12 @@ def test_least_privilege_is_enough(tmp_path):
         ),
     ],
 )
-def test_connection_errors_are_one_line(tmp_path, change, said):
+def test_connection_errors_are_one_line(tmp_path, change, expected_text):
     url = change(make_url(cockroach.database()))
     conf = configuration(tmp_path, url.render_as_string(hide_password=False))
     result = run('glance-geo', conf, 'db', 'check')
     assert result.returncode == 1
     (line,) = result.stderr.strip().splitlines()
-    assert said in line and line.startswith('Error: [database] connection')
+    assert expected_text in line and line.startswith(
+        'Error: [database] connection'
+    )

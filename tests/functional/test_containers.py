@@ -47,9 +47,9 @@ def run_instructions(subset, machine):
             if kind == 'COPY':
                 machines.copy_source(machine.path(rest.removeprefix('. ')))
             elif kind == 'RUN':
-                machine.must(rest, online=True)
+                machine.check_output(rest, online=True)
             elif kind == 'ARG':
-                machine.must(f'export {rest}')
+                machine.check_output(f'export {rest}')
             else:
                 assert kind in ('FROM', 'USER', 'EXPOSE', 'CMD')
     finally:
@@ -104,7 +104,7 @@ def retry_until_success(container, command):
 @pytest.mark.long
 @pytest.mark.root
 def test_the_compose_files_sites_share_an_image(tmp_path):
-    machines.needed()
+    machines.skip_if_unavailable()
     compose = yaml.safe_load((DEPLOY / 'compose.yaml').read_text())
     numbers = {name: n for n, name in enumerate(compose['services'], 1)}
     (tmp_path / 'hosts').write_text(
@@ -124,7 +124,7 @@ def test_the_compose_files_sites_share_an_image(tmp_path):
             retry_until_success(running[name], service['healthcheck']['test'])
         for name, command in documented_commands():
             retry_until_success(running[name], command)
-        running['nantes'].must(
+        running['nantes'].check_output(
             f'cd /; python3 -c {shlex.quote(suites.LOAD_DRIVERS)}'
         )
         running['nantes'].run('kill -9 $(pgrep -f "bin/glance-geo-agen[t]")')

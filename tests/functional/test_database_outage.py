@@ -76,7 +76,7 @@ def test_a_site_without_its_database_returns_503_and_recovers(lab, fault, rng):
     copied = rennes.create(data=data[::-1])
     assert paris.read(copied).content == data[::-1]
 
-    with lab.database_cut_off(fault):
+    with lab.database_disconnected(fault):
         assert_unavailable(
             send_together(
                 {
@@ -121,7 +121,7 @@ def test_an_upload_that_loses_its_database_is_503(lab, rng):
         def body():
             yield data[:1000]
             wait(lambda: paris.show(image)['status'] == 'saving')
-            outage.enter_context(lab.database_cut_off('refused'))
+            outage.enter_context(lab.database_disconnected('refused'))
             yield data[1000:]
 
         assert_unavailable(

@@ -108,7 +108,7 @@ def test_the_command_installs_the_driver(tmp_path, name):
 
 
 @pytest.mark.long
-def test_riak_works_beside_a_current_protobuf(tmp_path):
+def test_riak_works_with_a_current_protobuf(tmp_path):
     environment = Environment(tmp_path, with_pip=True)
     tests = (
         f'pytest -q -p no:cacheprovider --basetemp {tmp_path}/pytest '

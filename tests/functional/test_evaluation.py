@@ -26,7 +26,7 @@ CELLS = TOOLS.parent / 'tests' / 'data' / 'evaluation-cells.tar.gz'
 def figures(directory):
     cells = Results(directory).cells().items()
     return {
-        (cell.scenario, cell.engine): result['figures']
+        (cell.scenario, cell.backend): result['figures']
         for cell, result in cells
     }
 
@@ -54,7 +54,7 @@ def test_a_report_has_all_verdicts_and_fits_every_screen(name, tmp_path):
 @needs_root
 def test_a_killed_study_resumes_and_cleans_up(tmp_path):
     arguments = (
-        *('wan', *FEW, '--out', tmp_path, '--engines=sqlite,postgresql'),
+        *('wan', *FEW, '--out', tmp_path, '--backends=sqlite,postgresql'),
         '--scenarios=requests,burst,partition,distribution',
     )
     with subprocess.Popen(command(*arguments)) as killed:
@@ -81,7 +81,12 @@ def test_a_killed_study_resumes_and_cleans_up(tmp_path):
 @needs_root
 def test_rally_runs_all_of_its_scenarios(tmp_path):
     study(
-        'wan', *FEW, '--out', tmp_path, '--engines=sqlite', '--scenarios=rally'
+        'wan',
+        *FEW,
+        '--out',
+        tmp_path,
+        '--backends=sqlite',
+        '--scenarios=rally',
     )
     measured = figures(tmp_path)['rally', 'sqlite']
     assert (
@@ -102,7 +107,7 @@ def test_an_external_servers_address_is_used_but_not_reported(tmp_path):
             *FEW,
             '--out',
             tmp_path,
-            f'--engines=riak=riak://{node}',
+            f'--backends=riak=riak://{node}',
             '--scenarios=burst',
         )
     assert not measured['failed'] and node not in json.dumps(measured)
@@ -123,7 +128,7 @@ def test_enoslib_deploys_sites_on_namespaces(tmp_path):
         tmp_path,
         '--testbed',
         testbed,
-        '--engines=sqlite',
+        '--backends=sqlite',
         '--scenarios=partition,distribution',
     )
     measured = figures(tmp_path)

@@ -247,7 +247,7 @@ def test_a_reconnected_site_frees_all_data_of_deleted_images(
     assert image not in {item['image_id'] for item in cached['cached_images']}
 
 
-def test_our_stores_are_described_beside_others(lab, paris):
+def test_our_stores_are_described_with_the_others(lab, paris):
     stores = json.loads(
         openstack(
             lab, 'paris', 'image', 'stores', 'list', '--detail', '-f', 'json'

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Glance requests that make several metadata writes, cut off after each one.
+"""Glance requests that make several metadata writes, interrupted after each.
 
 After every crash, the image can be listed, shown and deleted, an active image
 can be downloaded, and purging it frees its data.
@@ -122,7 +122,7 @@ def wait_until_freed(lab):
 
 
 @pytest.mark.parametrize('name', REQUESTS)
-def test_p1_a_request_is_cut_off_after_each_write(lab, user, name):
+def test_p1_a_request_is_interrupted_after_each_write(lab, user, name):
     state, request = REQUESTS[name]
     for writes in itertools.count():
         image = prepare(user, state)
@@ -148,7 +148,7 @@ def test_p1_glance_is_killed_during_a_delete(lab, user):
     wait_until_freed(lab)
 
 
-def test_p1_a_namespace_is_cut_off_after_each_write(lab):
+def test_p1_a_namespace_is_interrupted_after_each_write(lab):
     admin = Client(lab, 'paris', 'root:demo:admin').http
     namespaces = '/v2/metadefs/namespaces'
     content = {

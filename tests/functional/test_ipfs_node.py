@@ -41,7 +41,7 @@ def test_a_cid_that_is_no_file_is_refused(here):
 # -- the node ---------------------------------------------------------------
 
 
-def test_a_block_that_comes_late_is_asked_for_again(nodes, rng):
+def test_a_late_block_is_requested_again(nodes, rng):
     """The request is repeated before the timeout, because a node may drop
     it.
     """
@@ -80,7 +80,7 @@ def test_a_node_that_is_down(tmp_path):
         store(node, b'x')
 
 
-def test_a_node_that_hangs_and_comes_back(here):
+def test_a_node_that_hangs_and_recovers(here):
     node = here.node(timeout=30.0)
     data = data_of(2 * MIB, 25)
     cid = store(node, data).cid
@@ -106,7 +106,7 @@ def test_a_full_ipfs_repository_rejects_uploads(here):
 
 
 def test_a_full_disk(tmp_path):
-    kubo.needed()
+    kubo.skip_if_unavailable()
     if os.geteuid():
         pytest.skip('mounts a small disk: needs root')
     disk = tmp_path / 'disk'
@@ -253,7 +253,7 @@ def test_an_orphaned_pin_is_removed_after_a_grace_period(here):
     'kills', [4, pytest.param(60, marks=pytest.mark.long)]
 )
 def test_p1_what_was_acknowledged_survives_a_kill(tmp_path, kills, rng):
-    kubo.needed()
+    kubo.skip_if_unavailable()
     daemon = kubo.Kubo(tmp_path / 'k')
     try:
         acknowledged = {}
@@ -286,7 +286,7 @@ def test_p1_what_was_acknowledged_survives_a_kill(tmp_path, kills, rng):
 
 # -- ways to reach a node ---------------------------------------------------
 def test_a_unix_socket_and_basic_authentication(tmp_path):
-    kubo.needed()
+    kubo.skip_if_unavailable()
     daemon = kubo.Kubo(tmp_path / 'k')
     path = tmp_path / 'api.sock'
     auth = daemon.directory / 'etc' / 'keys' / 'ipfs.auth'

@@ -9,13 +9,13 @@ import pytest
 
 from tests.support import kubo
 from tests.support.ipfs_files import data_of
-from tests.support.ipfs_images import held, of
+from tests.support.ipfs_images import of, replica_states
 from tests.support.labs import Client, Lab, Stores, command, wait
 
 
 @pytest.mark.long
 def test_a_site_with_only_an_ipfs_store(tmp_path):
-    kubo.needed()
+    kubo.skip_if_unavailable()
     lab = Lab(tmp_path / 'lab')
     lab.up(['lyon', 'metz'], stores=Stores(('swarm',)))
     try:
@@ -27,7 +27,7 @@ def test_a_site_with_only_an_ipfs_store(tmp_path):
             hashlib.md5(metz.read(image).content).digest()
             == hashlib.md5(data).digest()
         )
-        wait(lambda: held(lab, 'lyon', image)['metz'] == 'complete')
+        wait(lambda: replica_states(lab, 'lyon', image)['metz'] == 'complete')
         for words in (['store', 'gc'], ['status'], ['image', 'list']):
             command(lab, 'lyon', 'glance-geo', *words)
         shown = command(
@@ -44,7 +44,7 @@ def test_a_site_with_only_an_ipfs_store(tmp_path):
 def test_ipfs_init_reports_errors_and_is_repeatable(tmp_path):
     from geolab.processes import program
 
-    kubo.needed()
+    kubo.skip_if_unavailable()
     repo = tmp_path / 'repo'
 
     def init(*words):
@@ -56,7 +56,7 @@ def test_ipfs_init_reports_errors_and_is_repeatable(tmp_path):
                 '--repo',
                 str(repo),
                 '--ipfs',
-                kubo.ipfs.needed(),
+                kubo.ipfs.require_binary(),
                 *words,
             ],
             capture_output=True,

@@ -14,7 +14,7 @@ from glance_geo.core.images import location
 from glance_geo.store.ipfs.node import IPFSNode
 from tests.support import kubo
 from tests.support.ipfs_files import data_of
-from tests.support.ipfs_images import held, of
+from tests.support.ipfs_images import of, replica_states
 from tests.support.labs import (
     Stores,
     command,
@@ -31,7 +31,7 @@ SWARM = {'x-image-meta-store': 'swarm'}
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    kubo.needed()
+    kubo.skip_if_unavailable()
     yield from serve(
         tmp_path_factory.mktemp('ipfs'),
         ('paris', 'rennes'),
@@ -174,7 +174,11 @@ def test_p3_pinned_images_are_read_with_the_link_down(
     remote = create(paris, data_of(1_000_000, 5))
     for image in (pinned, remote):
         rennes.wait_active(image)
-    wait(lambda: held(lab, 'rennes', pinned).get('rennes') == 'complete')
+    wait(
+        lambda: (
+            replica_states(lab, 'rennes', pinned).get('rennes') == 'complete'
+        )
+    )
     lab.isolate('paris')
     assert rennes.read(pinned).content == data
     answer = rennes.read(remote)
@@ -189,13 +193,15 @@ def test_pins_follow_placement_and_appear_in_replica_reports(
 ):
     image = create(paris, data_of(4_000_000, 6))
     rennes.wait_active(image)
-    wait(lambda: held(lab, 'rennes', image).get('paris') == 'complete')
-    assert held(lab, 'rennes', image)['rennes'] == 'none'
+    wait(
+        lambda: replica_states(lab, 'rennes', image).get('paris') == 'complete'
+    )
+    assert replica_states(lab, 'rennes', image)['rennes'] == 'none'
     paris.set(image, geo_policy='sites', geo_sites='rennes')
-    wait(lambda: held(lab, 'paris', image)['rennes'] == 'complete')
+    wait(lambda: replica_states(lab, 'paris', image)['rennes'] == 'complete')
     assert [row['reason'] for row in of(lab, 'rennes', image)] == ['replica']
     paris.set(image, geo_policy='local')
-    wait(lambda: held(lab, 'paris', image)['rennes'] == 'none')
+    wait(lambda: replica_states(lab, 'paris', image)['rennes'] == 'none')
     assert not of(lab, 'rennes', image)
     answer = rennes.read(image)
     assert answer.status_code == 403 and 'paris' in answer.text
@@ -233,7 +239,11 @@ def test_p4_ipfs_data_is_restored_after_a_delete_update_conflict(
     data = data_of(2_000_000, 17)
     image = create(paris, data, geo_policy='everywhere')
     rennes.wait_active(image)
-    wait(lambda: held(lab, 'rennes', image).get('rennes') == 'complete')
+    wait(
+        lambda: (
+            replica_states(lab, 'rennes', image).get('rennes') == 'complete'
+        )
+    )
     lab.isolate('paris')
     assert paris.delete(image).status_code == 204
     rennes.set(image, name='changed meanwhile')

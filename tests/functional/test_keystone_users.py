@@ -88,7 +88,7 @@ def test_a_region_s_limits_count_each_image_of_all_sites_once(
         rennes.create(data=b'more')
 
 
-def test_p3_users_sign_in_and_work_at_a_site_that_is_cut_off(keystone_lab):
+def test_p3_users_sign_in_and_work_at_a_disconnected_site(keystone_lab):
     lab = keystone_lab
     paris = signed_in(lab, 'paris', 'alice')
     lab.isolate('nantes')
@@ -106,7 +106,7 @@ def test_p3_users_sign_in_and_work_at_a_site_that_is_cut_off(keystone_lab):
 
 
 @pytest.mark.long
-def test_a_site_cut_off_from_a_central_keystone_rejects_all_users(tmp_path):
+def test_a_site_without_its_central_keystone_rejects_all_users(tmp_path):
     lab = Lab(tmp_path / 'lab')
     lab.up(('paris', 'rennes'), keystone='central')
     try:

@@ -139,7 +139,7 @@ def test_a_region_with_ceph_copies_images_into_it(
 
 @pytest.mark.root
 def test_the_rendered_files_give_a_running_node(programs, tmp_path):
-    machines.needed()
+    machines.skip_if_unavailable()
     configuration = render_configuration(programs, tmp_path)
     assert 'file:file,http:http,geo:geo' in configuration.read_text()
     dockerfile = render_dockerfile(programs, tmp_path, 'debian')
@@ -149,15 +149,19 @@ def test_the_rendered_files_give_a_running_node(programs, tmp_path):
         operator = reader.Reader(network, tmp_path)
         operator.install_debians(documents.steps('three-sites')[0])
         node = operator.template()
-        node.must(f'{BASE_IMAGE}export {variable}\n{install}', online=True)
+        node.check_output(
+            f'{BASE_IMAGE}export {variable}\n{install}', online=True
+        )
         shutil.copyfile(
             configuration, node.path('/etc/glance/glance-api.conf')
         )
-        node.must(START)
+        node.check_output(START)
 
         def agent_responds():
             return 'paris/control1' in node.run('glance-geo node list').stdout
 
         until(agent_responds, 300, 'the start of the agent')
-        node.must('kill -KILL $(pgrep -u glance -f bin/glance-geo-agent)')
+        node.check_output(
+            'kill -KILL $(pgrep -u glance -f bin/glance-geo-agent)'
+        )
         until(agent_responds, 300, 'the restart of the agent')

@@ -15,14 +15,14 @@ SITES = ('paris', 'rennes')
 class Agents(Lab):
     """A lab that remembers the output of its commands.
 
-    :ivar said: the last output of each join-related command, by command name
+    :ivar outputs: the last output of each join-related command, by its name
     """
 
-    said = {}
+    outputs = {}
 
-    def say(self, site, *arguments):
-        self.said[arguments[1]] = super().say(site, *arguments)
-        return self.said[arguments[1]]
+    def run_geo(self, site, *arguments):
+        self.outputs[arguments[1]] = super().run_geo(site, *arguments)
+        return self.outputs[arguments[1]]
 
 
 @pytest.fixture
@@ -123,7 +123,7 @@ def test_rejected_joins_explain_what_to_do(quiet):
     quiet.kill('lyon', 'agent')
     keys = quiet.directory / 'lyon' / 'etc' / 'keys'
     keys.rename(keys.with_name('own'))
-    assert refused('lyon', 'join', quiet.said['invite']) == (
+    assert refused('lyon', 'join', quiet.outputs['invite']) == (
         'site paris: this invitation token for site lyon, or a newer one, was '
         'already used. If you did not use it, it may have been stolen: retire '
         'site lyon. Run "glance-geo site invite" to create a new token'

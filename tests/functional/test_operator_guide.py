@@ -66,7 +66,7 @@ journalctl -u glance-api
 
 
 def versions(machine, python='python3'):
-    return set(machine.must(VERSIONS.format(python)).splitlines())
+    return set(machine.check_output(VERSIONS.format(python)).splitlines())
 
 
 def install(operator):
@@ -83,10 +83,10 @@ def install(operator):
 def three_sites(operator, chapter):
     install(operator)
     for site in reader.FIRST:
-        operator.switch_on(site)
+        operator.start_machine(site)
     operator.follow(chapter[2:])
     rennes = operator.sites['rennes']
-    rennes.must('ip address add 192.0.2.200/32 dev eth0')
+    rennes.check_output('ip address add 192.0.2.200/32 dev eth0')
     for port in (5000, 9292, 9494):
         stranger = rennes.run(f'curl --interface 192.0.2.200 paris:{port}')
         assert stranger.returncode == 7, 'the firewall let a stranger in'
@@ -96,12 +96,12 @@ def servers(operator, chapter):
     operator.follow(chapter)
     for site in ('nantes', 'rennes'):  # uWSGI and gunicorn
         machine = operator.sites[site]
-        machine.must(AS_CINDER)
-        assert "unknown scheme 'sqlit'" in machine.must(BROKEN_START)
+        machine.check_output(AS_CINDER)
+        assert "unknown scheme 'sqlit'" in machine.check_output(BROKEN_START)
 
 
 def sites(operator, chapter):
-    operator.switch_on('lyon')
+    operator.start_machine('lyon')
     first = [s for s in steps('three-sites') if s.section[:2] in ('2.', '3.')]
     operator.follow(first, everywhere=['lyon'])
     operator.follow(chapter)
@@ -110,7 +110,7 @@ def sites(operator, chapter):
 def installing(operator, chapter):
     lyon = operator.sites['lyon']
     operator.follow(chapter[:1])
-    assert not lyon.must('find /usr -name "*glance?geo*"')
+    assert not lyon.check_output('find /usr -name "*glance?geo*"')
     assert lyon.path('/var/lib/glance-geo/metadata.db').exists()
     before = versions(lyon)
     operator.follow(chapter[1:])
@@ -121,14 +121,14 @@ def keys(operator, chapter):
     operator.follow(chapter)
     verify = 'openssl verify -CAfile /etc/glance-geo/ca.crt '
     paris = operator.sites['paris']
-    paris.must(verify + '/etc/glance-geo/site.crt')
+    paris.check_output(verify + '/etc/glance-geo/site.crt')
     assert 'verification failed' in paris.run(verify + 'old-ca/ca.crt').stderr
 
 
 def upgrading(operator, chapter):
     nantes = operator.sites['nantes']
     before = versions(nantes)
-    nantes.must(reader.NEW_RELEASE)
+    nantes.check_output(reader.NEW_RELEASE)
     operator.follow(chapter)
     assert any(
         'glance_geo ' in package for package in versions(nantes) - before
@@ -160,7 +160,7 @@ def test_no_chapter_with_steps_is_left_out():
 @pytest.mark.long
 @pytest.mark.root
 def test_a_stranger_follows_the_guide(tmp_path):
-    machines.needed()
+    machines.skip_if_unavailable()
     with machines.Network() as network:
         operator = reader.Reader(network, tmp_path)
         for name, read in CHAPTERS.items():

@@ -22,7 +22,7 @@ def lab(tmp_path_factory):
     )
 
 
-def test_p3_a_dead_redis_is_503_and_comes_back_without_a_restart(lab, sites):
+def test_p3_a_dead_redis_is_503_and_recovers_without_a_restart(lab, sites):
     paris, rennes, _ = sites
     image = paris.create(name='kept')
     lab.kill('paris', 'redis')

@@ -31,7 +31,7 @@ def file(tmp_path, rng):
 def test_an_image_is_made_read_and_deleted_at_two_sites(alice, file):
     created = alice.json(f'{BOTH} create --file {file} two --wait {LONG_WAIT}')
     image = created['id']
-    assert alice.held('nantes', image) == 'complete'
+    assert alice.replica_state('nantes', image) == 'complete'
     placed = alice.json(f'image placement show {image}', OS_SCOPE='nantes')
     assert (placed['home'], placed['policy']) == ('rennes', 'sites')
     assert placed['sites'] == ['rennes', 'nantes']
@@ -175,7 +175,7 @@ def test_a_spread_image_is_read_at_both_sites(alice, file):
         OS_SCOPE='rennes % nantes',
     )
     assert created['properties']['geo_policy'] == 'spread'
-    assert alice.held('nantes', created['id']) == 'shard'
+    assert alice.replica_state('nantes', created['id']) == 'shard'
     for site in ('rennes', 'nantes'):
         assert alice.at[site].read(created['id']).content == file.read_bytes()
 
@@ -206,7 +206,7 @@ def test_an_import_is_awaited(alice, file):
     )
     alice.run(f'{BOTH} stage --file {file} {image} {LONG_WAIT}')
     alice.run(f'{BOTH} import {image} --wait {LONG_WAIT}')
-    assert alice.held('nantes', image) == 'complete'
+    assert alice.replica_state('nantes', image) == 'complete'
     result = alice.run(
         f'{BOTH} import {alice.at["rennes"].create("lost")} --wait '
         f'{LONG_WAIT} --method web-download --uri https://127.0.0.1/none',

@@ -128,7 +128,7 @@ def test_p1_a_reload_loses_nothing(server, paris, rennes):
     before, old = paris.create(data=b'before'), server.pids()
     server.reload()
     wait(lambda: server.pids() & old == {server.process.pid}, _DEADLINE)
-    wait(server.answers, _DEADLINE)
+    wait(server.responds, _DEADLINE)
     after = paris.create(data=b'after')
     for site in (paris, rennes):
         site.wait_active(after)
@@ -176,7 +176,7 @@ def test_a_failed_server_start_logs_the_reason(lab, kept):
     try:
         kept.spawn()
         wait(lambda: "scheme 'sqlit'" in kept.log.read_text(), _DEADLINE)
-        assert not kept.answers()
+        assert not kept.responds()
         if kept.kind not in (
             wsgi_servers.mod_wsgi,
             wsgi_servers.debians_uwsgi,

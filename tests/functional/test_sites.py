@@ -40,7 +40,7 @@ SITES = ('paris', 'rennes', 'nantes')
 def store(request):
     """The store that takes uploads."""
     if request.param == 'swarm':
-        kubo.needed()
+        kubo.skip_if_unavailable()
     return request.param
 
 

@@ -122,8 +122,8 @@ def test_a_watcher_receives_changes_with_old_timestamps(api, log):
 
 
 def test_agent_records_are_stored_beside_glances_tables(log):
-    holding = dict.fromkeys(('image', 'site', 'node', 'manifest'), 'a')
-    holding |= dict.fromkeys(('here', 'total', 'stored'), 1)
-    log.update('holding', 'a.b', lambda record: {'holding': holding})
+    report = dict.fromkeys(('image', 'site', 'node', 'manifest'), 'a')
+    report |= dict.fromkeys(('here', 'total', 'stored'), 1)
+    log.update('holding', 'a.b', lambda record: {'holding': report})
     assert log.get('holding', 'a.b').fields['holding']
     assert log.replicates and not log.has_change_feed

@@ -94,7 +94,7 @@ def test_p3_downloads_that_an_outage_interrupts(lab, paris, rennes, pool, rng):
 
 @pytest.fixture
 def ipfs_lab(tmp_path):
-    kubo.needed()
+    kubo.skip_if_unavailable()
     stores = Stores(('swarm',), ipfs_timeout=600.0)
     yield from serve(tmp_path, ['paris', 'rennes'], stores=stores)
 

@@ -31,7 +31,7 @@ def fits(page):
 
 def test_p9_a_transfer_is_followed_to_its_end(browser, site):
     image = site.image('debian', geo_policy='everywhere')
-    site.holds(image, 'rennes', 20, state='pulling')
+    site.report_replica(image, 'rennes', 20, state='pulling')
     site.follow()
     with browsers.opened(browser, site.url) as page:
         expect(page.locator('#health')).to_have_text('ready')
@@ -39,10 +39,10 @@ def test_p9_a_transfer_is_followed_to_its_end(browser, site):
         transfer = page.locator('#transfers li', has_text='rennes')
         expect(cell).to_have_text('pulling 20%')
         page.locator('summary').press('Enter')
-        site.holds(image, 'rennes', 60, state='pulling')
+        site.report_replica(image, 'rennes', 60, state='pulling')
         expect(transfer).to_contain_text(' left')
         expect(page.locator('.more')).to_contain_text('pulling 60%')
-        site.holds(image, 'rennes')
+        site.report_replica(image, 'rennes')
         expect(cell).to_have_text('complete')
         expect(transfer).to_have_count(0)
         expect(page.locator('summary')).to_be_focused()
@@ -75,7 +75,7 @@ def test_p9_a_rate_is_not_shown_before_it_is_measured(browser, site):
 
 def test_hostile_markup_is_escaped_and_fits_a_phone_screen(browser, site):
     image = site.image(MARKUP + 'W' * 190, geo_policy='everywhere')
-    site.holds(image, 'rennes', 5, state='failed', error=MARKUP)
+    site.report_replica(image, 'rennes', 5, state='failed', error=MARKUP)
     site.conflict(image, f'prop:{MARKUP}')
     sync = site.agent.syncs['rennes']
     sync.peer.reachable, sync.peer.error = False, MARKUP + 'W' * 9999
@@ -140,10 +140,10 @@ def test_stale_data_is_marked_as_stale(browser, site, monkeypatch):
 
 
 def test_one_failing_site_is_found_among_500(browser, tmp_path, rng, request):
-    site = status_sites.among_500(tmp_path, rng)
+    site = status_sites.one_of_500(tmp_path, rng)
     request.addfinalizer(site.stop)
     image = site.image('debian', geo_policy='everywhere')
-    site.holds(image, 'edge-007', 5, state='failed', error='no route')
+    site.report_replica(image, 'edge-007', 5, state='failed', error='no route')
     site.follow()
     with browsers.opened(browser, site.url, scheme='dark') as page:
         expect(page.locator('.dots circle')).to_have_count(499)

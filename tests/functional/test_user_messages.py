@@ -161,7 +161,7 @@ class Poisoned(OnGeo, functional.SynchronousAPIBase):
                 with failing(error, self.targets):
                     self.ask(error, request)
 
-    def make(self, bits=None):
+    def make(self, resource=None):
         image = self.api_post(
             '/v2/images',
             json={
@@ -170,9 +170,9 @@ class Poisoned(OnGeo, functional.SynchronousAPIBase):
                 'container_format': 'bare',
             },
         ).json['id']
-        if bits is not None:
+        if resource is not None:
             answer = self.api_put(
-                f'/v2/images/{image}/{bits}', data=b'bits', headers=OCTETS
+                f'/v2/images/{image}/{resource}', data=b'bits', headers=OCTETS
             )
             assert answer.status_int == 204, answer.text
         return image

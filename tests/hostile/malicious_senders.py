@@ -131,7 +131,7 @@ def oversized(exchange):
     return _changed(exchange.honest, lambda data: data + bytes(200_000))
 
 
-def cut_off(exchange):
+def interrupt(exchange):
     yield messages.encode(exchange.honest)[:-100]
 
 

@@ -235,11 +235,11 @@ def site_record(name, peers, retired=False):
     st.sets(NAMES),
     st.sets(NAMES),
 )
-def test_p7_only_trusted_sites_extend_trust(says, named, lies):
+def test_p7_only_trusted_sites_extend_trust(claims, named, lies):
     """The records of untrusted sites have no effect."""
     found = [
         site_record(name, peers, retired)
-        for name, (peers, retired) in says.items()
+        for name, (peers, retired) in claims.items()
     ]
     before = trust.trusted_sites('a', named, found)
     assert {'a', *named} <= before.keys()

@@ -177,9 +177,9 @@ def by_round(liar, victim, ahead):
     liar.tamper['/v1/round'] = lie
 
 
-@pytest.mark.parametrize('tell', [by_vector, by_round])
+@pytest.mark.parametrize('send_claim', [by_vector, by_round])
 def test_p4_a_peer_that_relays_false_claims_is_not_rejected(
-    make_cloud, tell, monkeypatch
+    make_cloud, send_claim, monkeypatch
 ):
     """Otherwise a liar could partition honest sites, by making one of them
     relay claims that force new incarnations of the other.
@@ -189,7 +189,7 @@ def test_p4_a_peer_that_relays_false_claims_is_not_rejected(
     cloud.cut(paris, nantes)
     names = set()
     for ahead in range(1, 8):
-        tell(nantes, paris, ahead)
+        send_claim(nantes, paris, ahead)
         nantes.images.create()
         cloud.sleep(2 * PULL_SECONDS)
         assert not sync_error(paris, rennes)

@@ -55,7 +55,7 @@ LIES = {
 }
 
 
-def tell(liar, lie):
+def send_claim(liar, lie):
     """Make a site rewrite the rounds in its responses."""
 
     def rewrite(body):
@@ -68,7 +68,7 @@ def tell(liar, lie):
 @pytest.mark.parametrize('lie', LIES.values(), ids=LIES)
 def test_p4_forged_rounds_do_not_block_sync(byzantine, lie):
     paris, rennes, nantes = byzantine
-    tell(nantes, lie)
+    send_claim(nantes, lie)
     for _ in range(2):
         paris.images.create()
         byzantine.sleep(PULL_SECONDS)
@@ -96,7 +96,9 @@ def test_p4_a_forged_entry_restarts_the_round(byzantine):
     byzantine.sleep(3 * PULL_SECONDS)
     byzantine.isolate(rennes)
     record = paris.records.get('image', paris.images.create())
-    tell(nantes, lambda n, s, f, d, e, t, *rest: [n, s, f, d, ALL, b'', *rest])
+    send_claim(
+        nantes, lambda n, s, f, d, e, t, *rest: [n, s, f, d, ALL, b'', *rest]
+    )
     byzantine.wait_for(lambda: paris.records.rounds.is_stable(record))
     byzantine.isolate(nantes)
     withhold_records(paris)

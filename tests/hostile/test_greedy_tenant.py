@@ -99,7 +99,7 @@ BULK = {
 
 
 @pytest.mark.parametrize('bulk', BULK.values(), ids=BULK)
-def test_p4_too_much_is_refused_with_413_and_the_sync_goes_on(bulk):
+def test_p4_excess_is_refused_with_413_and_the_sync_continues(bulk):
     with greedy.running() as world:
         paris = world.sites['paris']
         tenant = Greedy(paris)
@@ -117,8 +117,8 @@ def test_p4_too_much_is_refused_with_413_and_the_sync_goes_on(bulk):
         assert equal(world)
 
 
-@pytest.mark.parametrize('room', [1, 100_000])
-def test_value_limit_includes_the_property_name(room):
+@pytest.mark.parametrize('name_length', [1, 100_000])
+def test_value_limit_includes_the_property_name(name_length):
     with greedy.running() as world:
         site = world.sites['paris']
         bound(site, limits.MetadataLimits(200, 100_000, 0))
@@ -127,7 +127,7 @@ def test_value_limit_includes_the_property_name(room):
         with pytest.raises(
             webob.exc.HTTPRequestEntityTooLarge, match='property q+.* 200'
         ):
-            patch(site, id, {'p': 'x' * 100, 'q' * room: 'x' * 200})
+            patch(site, id, {'p': 'x' * 100, 'q' * name_length: 'x' * 200})
 
 
 def test_project_limit_does_not_affect_other_projects():

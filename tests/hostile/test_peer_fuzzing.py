@@ -149,7 +149,7 @@ def assert_healthy_after_a_restart(cloud):
 
 
 # -- as a client --------------------------------------------------------------
-def mutated_requests(heard):
+def mutated_requests(exchanges):
     """Yield (path, description, document factory) for every endpoint.
 
     An endpoint without a recorded request gets the fields of all other
@@ -157,13 +157,13 @@ def mutated_requests(heard):
     """
     every = {
         name: part
-        for asked, _ in heard.values()
+        for asked, _ in exchanges.values()
         for name, part in asked.items()
     }
     for path in messages.PEER_ROUTES:
         asked = [
             document
-            for (its, *_), (document, _) in heard.items()
+            for (its, *_), (document, _) in exchanges.items()
             if its == path
         ] or [every]
         for document in asked:
@@ -181,7 +181,7 @@ def test_p7_malformed_requests_do_no_harm(byzantine, share, rng):
         status, body = nantes.post(paris, path, mutations.packed(make()))
         assert status < 500, (path, description, body)
         # A mutated version vector can be a valid claim of a rollback, which
-        # pauses writes (see the threat model). The pause must end by itself.
+        # pauses writes (see the threat model). The pause must end unaided.
         byzantine.wait_for(lambda: not paris.records.replication.stale_reason)
     assert {r.client for r in paris.status().rejected_requests} == {'nantes'}
     assert_healthy_after_a_restart(byzantine)

@@ -25,7 +25,7 @@ def data_api():
 
 
 @pytest.fixture
-def ruled(tmp_path):
+def context_with_rules(tmp_path):
     """Return a factory of request contexts like those of Glance's
     middleware.
     """
@@ -76,19 +76,25 @@ def update(data_api, context, **properties):
 
 
 @pytest.mark.parametrize('loaded', [False, True])
-def test_members_of_the_project_may_by_default(data_api, ruled, loaded):
-    create(data_api, ruled(loaded=loaded), geo_policy='local')
-    update(data_api, ruled(loaded=loaded), geo_policy='everywhere')
+def test_members_of_the_project_may_by_default(
+    data_api, context_with_rules, loaded
+):
+    create(data_api, context_with_rules(loaded=loaded), geo_policy='local')
+    update(
+        data_api, context_with_rules(loaded=loaded), geo_policy='everywhere'
+    )
     with pytest.raises(webob.exc.HTTPForbidden, match=SET):
-        update(data_api, ruled(roles=['reader']), geo_policy='local')
+        update(
+            data_api, context_with_rules(roles=['reader']), geo_policy='local'
+        )
 
 
 @pytest.mark.parametrize('loaded', [False, True])
 @pytest.mark.parametrize('name', PROPERTIES)
 def test_denied_user_gets_403_and_nothing_is_written(
-    data_api, ruled, loaded, name
+    data_api, context_with_rules, loaded, name
 ):
-    refused = ruled('role:curator', loaded=loaded)
+    refused = context_with_rules('role:curator', loaded=loaded)
     value = {
         'geo_policy': 'everywhere',
         'geo_sites': 'paris',
@@ -105,7 +111,7 @@ def test_denied_user_gets_403_and_nothing_is_written(
         update(data_api, refused, os='bsd', **{name: value})
     update(
         data_api,
-        ruled('role:curator', roles=['member', 'curator']),
+        context_with_rules('role:curator', roles=['member', 'curator']),
         os='linux',
         **{name: value},
     )
@@ -118,10 +124,10 @@ def test_denied_user_gets_403_and_nothing_is_written(
     data_api.image_destroy(refused, ID)
 
 
-def test_denied_user_gets_the_default_placement(ruled):
+def test_denied_user_gets_the_default_placement(context_with_rules):
     lines = [defaults.parse('image_type=snapshot geo_policy=local')]
     data_api = api.load('memory://', site='paris', default_placement=lines)
-    refused = ruled('role:curator')
+    refused = context_with_rules('role:curator')
     create(data_api, refused, image_type='snapshot')
     update(data_api, refused, image_type='snapshot', os='linux')
     for wanted in ('everywhere', 'local'):
@@ -168,11 +174,11 @@ MISSPELT = {
 @pytest.mark.parametrize('wrong', MISSPELT.values(), ids=MISSPELT)
 @pytest.mark.parametrize('who', ['member', 'administrator'])
 def test_misspelt_value_returns_400_with_valid_choices(
-    data_api, ruled, wrong, who
+    data_api, context_with_rules, wrong, who
 ):
     announce(data_api, data_api, api.load('memory://', site='rennes'))
     _announced(data_api, 'rennes')
-    context = ruled() if who == 'member' else ADMIN
+    context = context_with_rules() if who == 'member' else ADMIN
     with pytest.raises(webob.exc.HTTPBadRequest) as refused:
         create(data_api, context, **wrong)
     assert any(
@@ -196,34 +202,49 @@ def _announced(data_api, site, **values):
     )
 
 
-def test_retired_site_is_rejected_but_old_values_stay(data_api, ruled):
+def test_retired_site_is_rejected_but_old_values_stay(
+    data_api, context_with_rules
+):
     _announced(data_api, 'paris')
     _announced(data_api, 'rennes')
-    create(data_api, ruled(), geo_policy='sites', geo_sites='rennes')
+    create(
+        data_api, context_with_rules(), geo_policy='sites', geo_sites='rennes'
+    )
     _announced(data_api, 'rennes', retired={'by': 'paris'})
     _announced(data_api, 'lyon')
     update(
-        data_api, ruled(), geo_policy='sites', geo_sites='rennes', os='linux'
+        data_api,
+        context_with_rules(),
+        geo_policy='sites',
+        geo_sites='rennes',
+        os='linux',
     )
     with pytest.raises(
         webob.exc.HTTPBadRequest,
         match='rennes; the member sites are lyon, paris',
     ):
-        update(data_api, ruled(), geo_policy='sites', geo_sites='rennes,lyon')
+        update(
+            data_api,
+            context_with_rules(),
+            geo_policy='sites',
+            geo_sites='rennes,lyon',
+        )
 
 
-def test_zones_are_validated_against_announced_zones(data_api, ruled):
+def test_zones_are_validated_against_announced_zones(
+    data_api, context_with_rules
+):
     _announced(data_api, 'paris')
     data_api.records.update(
         'site',
         'rennes',
         lambda present: {'site': {'name': 'rennes', 'zone': 'eu-west'}},
     )
-    create(data_api, ruled(), geo_zones='eu-*, paris')
+    create(data_api, context_with_rules(), geo_zones='eu-*, paris')
     with pytest.raises(
         webob.exc.HTTPBadRequest, match='zones are eu-west, and'
     ):
-        update(data_api, ruled(), geo_zones='us-*')
+        update(data_api, context_with_rules(), geo_zones='us-*')
 
 
 @pytest.mark.parametrize(
@@ -234,46 +255,58 @@ def test_zones_are_validated_against_announced_zones(data_api, ruled):
     ],
     ids=['none', 'too many'],
 )
-def test_p7_invalid_zones_allow_no_site(data_api, ruled, zones, why):
+def test_p7_invalid_zones_allow_no_site(
+    data_api, context_with_rules, zones, why
+):
     """Every placement decision matches each site against each pattern."""
-    create(data_api, ruled())
+    create(data_api, context_with_rules())
     with pytest.raises(webob.exc.HTTPBadRequest, match=why):
-        update(data_api, ruled(), geo_zones=zones)
+        update(data_api, context_with_rules(), geo_zones=zones)
     # Peers and Glance's SQL API can still write such values.
     result = decide({'geo_zones': zones}, 'paris', 'x1')
     assert not result.allowed and len(result.reason) < 255
     assert not parse_rule({'geo_zones': zones}).allows('x1', 'x1')
 
 
-def test_a_site_that_knows_no_other_takes_any_name(data_api, ruled):
+def test_a_site_that_knows_no_other_takes_any_name(
+    data_api, context_with_rules
+):
     """The named site may become known later."""
-    create(data_api, ruled(), geo_policy='sites', geo_sites='rennes')
+    create(
+        data_api, context_with_rules(), geo_policy='sites', geo_sites='rennes'
+    )
 
 
-def test_stored_unknown_property_can_be_kept_or_removed(data_api, ruled):
-    create(data_api, ruled())
+def test_stored_unknown_property_can_be_kept_or_removed(
+    data_api, context_with_rules
+):
+    create(data_api, context_with_rules())
     data_api.records.update(
         'image',
         ID,
         lambda present: {'prop:geo_x': {'value': 'y', 'removed': False}},
     )
-    update(data_api, ruled(), geo_x='y', os='linux')
-    update(data_api, ruled(), os='linux')
+    update(data_api, context_with_rules(), geo_x='y', os='linux')
+    update(data_api, context_with_rules(), os='linux')
     assert [
         p['name']
-        for p in data_api.image_get(ruled(), ID)['properties']
+        for p in data_api.image_get(context_with_rules(), ID)['properties']
         if not p['deleted']
     ] == ['os']
 
 
-def test_inherited_zones_need_no_permission_and_widen_nothing(ruled):
+def test_inherited_zones_need_no_permission_and_widen_nothing(
+    context_with_rules,
+):
     default_placement = [defaults.parse('geo_zones=eu-*')]
     data_api = api.load(
         'memory://', site='paris', default_placement=default_placement
     )
     wanted = {'geo_policy': 'everywhere', 'geo_zones': '*'}
     forged = inheritance.fingerprint(wanted)
-    create(data_api, ruled('!'), **wanted, os_geo_fingerprint=forged)
+    create(
+        data_api, context_with_rules('!'), **wanted, os_geo_fingerprint=forged
+    )
     image = read_image_info(data_api.records.get('image', ID))
     assert image.properties == {'geo_zones': 'eu-*'}
 
@@ -288,16 +321,16 @@ def inherit_zones(default, context, zones):
     return data_api
 
 
-def test_p7_a_default_never_replaces_inherited_zones(ruled):
-    data_api = inherit_zones('geo_zones=us-*', ruled(), 'eu-*')
+def test_p7_a_default_never_replaces_inherited_zones(context_with_rules):
+    data_api = inherit_zones('geo_zones=us-*', context_with_rules(), 'eu-*')
     image = read_image_info(data_api.records.get('image', ID))
     assert image.properties == {'geo_zones': 'eu-*'}
     with pytest.raises(webob.exc.HTTPForbidden):
-        inherit_zones('geo_zones=us-*', ruled('!'), 'eu-*')
+        inherit_zones('geo_zones=us-*', context_with_rules('!'), 'eu-*')
 
 
-def test_p7_inherited_zones_do_not_evade_a_later_default(ruled):
-    user = ruled('!')
+def test_p7_inherited_zones_do_not_evade_a_later_default(context_with_rules):
+    user = context_with_rules('!')
     data_api = inherit_zones('visibility=community geo_zones=eu-*', user, '*')
     with pytest.raises(webob.exc.HTTPForbidden):
         data_api.image_update(user, ID, {'visibility': 'community'})

@@ -90,7 +90,7 @@ BOTH_FORMS = 'stored', 'delta'
             ['stored', *updates.ENCODINGS],
         ),
         (
-            [attacks.cut_off, attacks.endless, attacks.bomb, attacks.empty],
+            [attacks.interrupt, attacks.endless, attacks.bomb, attacks.empty],
             BOTH_FORMS,
         ),
         ([attacks.forged, attacks.foreign_zlib], BOTH_FORMS),

@@ -69,11 +69,11 @@ class Site:
     def locations(self, image):
         return self.api.image_get(ADMIN, image)['locations']
 
-    def bits(self, image):
+    def image_info(self, image):
         return read_image_info(self.records.get('image', image))
 
     def serves(self, image):
-        (manifest,) = self.bits(image).manifests
+        (manifest,) = self.image_info(image).manifests
         reader = ImageReader(self.chunks, image, manifest, NoSource())
         return b''.join(reader.read()[0]) == self.data
 
@@ -157,7 +157,9 @@ def test_p2_a_copy_that_shares_a_damaged_chunk_is_not_listed(site):
     site.copy(site.image())
     site.damage_a_chunk()
     image = site.image()
-    assert site.copy(image) == ['failed'] and not site.bits(image).locations
+    assert (
+        site.copy(image) == ['failed'] and not site.image_info(image).locations
+    )
     assert site.copy(image) == ['copied'] and site.serves(image)
     assert len(site.chunks.refs.all(image)) == 1
 
@@ -245,7 +247,7 @@ def test_an_adopted_image_gets_the_default_placement(site):
         site.copier, placement=ImagePlacement(site.records, default_placement)
     )
     site.copy()
-    assert site.bits(image).properties['geo_policy'] == 'everywhere'
+    assert site.image_info(image).properties['geo_policy'] == 'everywhere'
 
 
 def test_an_id_that_another_site_uses_is_reported(site, sql):
@@ -303,5 +305,8 @@ def test_a_second_region_adopts_the_same_image_as_a_replica(
         assert second.copy(image) == ['present']
         assert second.delete(image) == ['deleted']
         assert second.serves(image)
-        assert second.bits(image).locations == site.bits(image).locations
+        assert (
+            second.image_info(image).locations
+            == site.image_info(image).locations
+        )
         assert len(second.chunks.cached_replicas(image)) == 1

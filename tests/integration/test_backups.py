@@ -44,7 +44,7 @@ def test_p1_a_restored_node_has_all_acknowledged_data(paris):
     first = paris.records.replication.incarnation
     assert paris.save().packs
     before = left(paris)
-    assert before[1] == paris.told
+    assert before[1] == paris.expected
     paris.lose()
     result = paris.restore()
     assert left(paris) == before
@@ -124,7 +124,7 @@ def test_p1_packs_are_compacted_while_they_are_copied(paris, monkeypatch):
     assert not paris.save().lost_packs
     paris.lose()
     paris.restore()
-    assert paris.read() == paris.told
+    assert paris.read() == paris.expected
 
 
 def test_p1_images_are_complete_despite_concurrent_activity(paris):
@@ -135,7 +135,7 @@ def test_p1_images_are_complete_despite_concurrent_activity(paris):
             image = f'{IMAGE[:-2]}{number:02}'
             paris.delete(image)
             paris.store.release_obsolete(image, frozenset(), deleted=True)
-    before, stop = dict(paris.told), threading.Event()
+    before, stop = dict(paris.expected), threading.Event()
 
     def repeat(work):
         for number in itertools.takewhile(
@@ -162,7 +162,7 @@ def test_p1_images_are_complete_despite_concurrent_activity(paris):
     assert not any(worker.exception() for worker in workers)
     paris.lose()
     paris.restore()
-    assert before.items() <= paris.read().items() <= paris.told.items()
+    assert before.items() <= paris.read().items() <= paris.expected.items()
 
 
 def test_p1_a_lost_pack_is_reported_and_other_packs_are_saved(paris):
@@ -188,7 +188,7 @@ def test_p1_a_backup_keeps_its_copy_of_a_lost_pack(paris, left):
         assert result.damaged_images == [IMAGE]
     paris.lose()
     paris.restore()
-    assert paris.read() == paris.told and set(paris.told) == {IMAGE}
+    assert paris.read() == paris.expected and set(paris.expected) == {IMAGE}
 
 
 # -- interruptions -----------------------------------------------------------
@@ -257,7 +257,7 @@ def test_p1_an_interrupted_backup_changes_nothing(paris, monkeypatch):
     assert len(list(paris.backup.rglob('*'))) == 3 + 1 + 2
     paris.lose()
     paris.restore()
-    assert paris.read() == paris.told
+    assert paris.read() == paris.expected
 
 
 def test_p1_an_interrupted_restore_can_be_repeated(paris, monkeypatch):
@@ -293,10 +293,10 @@ def test_p1_the_site_rejects_writes_until_all_records_are_restored(
     paris.save()
     paris.lose()
 
-    def cut_off(*arguments):
+    def interrupt(*arguments):
         raise SimulatedCrash
 
-    monkeypatch.setattr(record_moving, 'merge_file', cut_off)
+    monkeypatch.setattr(record_moving, 'merge_file', interrupt)
     with pytest.raises(SimulatedCrash):
         paris.restore()
     monkeypatch.undo()
@@ -316,16 +316,19 @@ def test_p1_a_merging_restore_keeps_data_written_after_the_loss(paris):
     paris.create(IMAGE, data_of(1_200_000, holes=False))
     paris.create(THIRD, data_of(300_000, 3))
     paris.save()
-    assert not paris.in_the_way()
+    assert not paris.restore_blockers()
     paris.close()
     (paris.directory / 'chunks').rename(paris.directory / 'away')
     paris.open()
     paris.create(OTHER, data_of(1_200_000, 2, holes=False))
     paris.delete(THIRD)
     paris.close()
-    assert len(paris.in_the_way()) == 2
+    assert len(paris.restore_blockers()) == 2
     paris.restore(merge=True)
-    assert paris.read() == paris.told and set(paris.told) == {IMAGE, OTHER}
+    assert paris.read() == paris.expected and set(paris.expected) == {
+        IMAGE,
+        OTHER,
+    }
 
 
 def test_p1_a_pack_that_has_grown_is_not_truncated(paris):
@@ -335,7 +338,7 @@ def test_p1_a_pack_that_has_grown_is_not_truncated(paris):
     assert len(paris.store.pack_files()) == 1
     paris.close()
     paris.restore(merge=True)
-    assert paris.read() == paris.told
+    assert paris.read() == paris.expected
 
 
 def test_an_uninitialized_database_counts_as_absent(make_cloud, tmp_path):
@@ -433,7 +436,7 @@ def test_p1_commands_back_up_a_running_node_and_restore_it(
     assert node.images.download(image) == data_of(300_000)
 
 
-def test_p8_restored_data_is_kept_until_its_metadata_says_otherwise(
+def test_p8_restored_data_is_kept_until_its_metadata_releases_it(
     make_cloud, tmp_path
 ):
     """The metadata arrives after the packs, with a deletion marker."""
@@ -504,7 +507,7 @@ def test_p1_node_and_backup_are_damaged_in_different_chunks(paris, attempt):
         assert (result.damaged_images, result.not_covered) == ([IMAGE], [])
     paris.lose()
     paris.restore()
-    assert paris.read() == paris.told
+    assert paris.read() == paris.expected
 
 
 def test_a_lost_pack_is_pruned_once_the_retention_ends(paris):

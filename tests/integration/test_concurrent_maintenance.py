@@ -46,7 +46,7 @@ def test_p1_a_pack_that_is_being_removed_is_not_lost(
     assert not paris.save().lost_packs
     paris.lose()
     paris.restore()
-    assert paris.read() == paris.told
+    assert paris.read() == paris.expected
 
 
 def test_p1_a_missing_pack_with_quarantined_chunks_is_lost(paris):

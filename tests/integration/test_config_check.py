@@ -8,7 +8,7 @@ import shutil
 import tempfile
 
 import pytest
-from geolab import apart
+from geolab import isolation
 from oslo_config import cfg
 
 from glance_geo.conf import store_options
@@ -55,7 +55,7 @@ def test_the_readme_configures_a_site_in_at_most_ten_lines(tmp_path):
     conf.register_opt(cfg.DictOpt('enabled_backends'))
     conf(['--config-file', str(tmp_path / 'site.conf')])
     _, directory = store_options.store_directory(conf)
-    assert directory == f'{os.environ[apart.SCRATCH]}/chunks'
+    assert directory == f'{os.environ[isolation.SCRATCH_VARIABLE]}/chunks'
 
 
 def test_a_new_site_passes_and_a_misspelt_option_is_a_warning(site):

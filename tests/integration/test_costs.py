@@ -304,7 +304,7 @@ def test_idle_cost_does_not_grow_with_the_image_count(
                 node.store.refs.add(image_id(number), manifest, 'copy', 0)
             node.create(
                 number,
-                b'all alike',
+                b'all equal',
                 home,
                 manifest if home == 'rennes' else None,
             )

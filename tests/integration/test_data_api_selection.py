@@ -98,7 +98,7 @@ def test_the_sql_backend_uses_the_glance_data_api(run):
 
 
 @pytest.mark.parametrize(
-    'values, says',
+    'values, expected_text',
     [
         ({'metadata': 'nosuch://x'}, 'nosuch'),
         ({'metadata': 'sqlite:////proc/nothing/m.db'}, '/proc/nothing'),
@@ -109,12 +109,14 @@ def test_the_sql_backend_uses_the_glance_data_api(run):
         ({'driver': 'misspelt'}, 'driver is not glance_geo'),
     ],
 )
-def test_a_configuration_error_stops_with_one_clear_line(run, values, says):
+def test_a_configuration_error_stops_with_one_clear_line(
+    run, values, expected_text
+):
     result = run(**values)
     assert (
         result.returncode != 0 and 'glance.db.sqlalchemy' not in result.stdout
     )
-    assert says in last_line(result), result.stderr
+    assert expected_text in last_line(result), result.stderr
     assert 'Traceback' not in result.stderr
 
 

@@ -259,7 +259,9 @@ def test_p5_a_delta_crosses_once_to_a_site_with_two_nodes(
     assert network.bytes[paris.site, first.site] - before < 0.01 * len(new)
 
 
-def test_p6_the_read_ahead_of_a_range_comes_stored(cloud, rng, monkeypatch):
+def test_p6_the_read_ahead_of_a_range_is_sent_as_stored(
+    cloud, rng, monkeypatch
+):
     _, rennes, _ = cloud
     upload(cloud, old := disk(rng, 12 << 20), rennes)
     image = upload(cloud, new := update(rng, old, 0.1), geo_fill='never')
@@ -308,7 +310,9 @@ def test_p5_only_downloads_that_must_be_small_wait_for_the_encoder(
     assert (read(rennes, image, new) < 0.05) == uses_deltas
 
 
-def test_p5_a_busy_decoder_makes_blocks_come_stored(cloud, rng, monkeypatch):
+def test_p5_blocks_are_sent_as_stored_to_a_busy_decoder(
+    cloud, rng, monkeypatch
+):
     def decode_slowly(*arguments, decode=encoded_blocks.decode):
         time.sleep(0.5)
         return decode(*arguments)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import hypothesis
 import pytest
-from geolab import apart, planning
+from geolab import isolation, planning
 
 from tests.support import preloaded, seeds, servers
 
@@ -70,5 +70,7 @@ def test_programs_do_not_write_to_the_default_directories(tmp_path):
     result = preloaded.run_python(
         program, tmp_path, OS_GLANCE_GEO__SITE_NAME='paris'
     )
-    expected = Path(os.environ[apart.SCRATCH], 'metadata.db').resolve()
+    expected = Path(
+        os.environ[isolation.SCRATCH_VARIABLE], 'metadata.db'
+    ).resolve()
     assert result.stdout.split() == [str(expected)], result.stderr

@@ -46,14 +46,14 @@ def test_a_library_is_named_with_its_version(
 
 
 @pytest.mark.parametrize(
-    'before, says',
+    'before, expected_text',
     [
         ('import sqlite3; sqlite3.sqlite_version_info = (3, 34)', '3.35 or'),
         ('import sys; sys.version_info = (3, 10, 12)', 'Python is 3.10.12'),
     ],
 )
-def test_python_and_sqlite_versions_are_checked(run, before, says):
-    assert says in error_line(
+def test_python_and_sqlite_versions_are_checked(run, before, expected_text):
+    assert expected_text in error_line(
         run(is_cold=True, program=f'{before}\n{COMMAND}')
     )
 

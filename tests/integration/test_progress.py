@@ -186,7 +186,7 @@ def test_p9_compacted_reports_are_shown_like_single_ones(cloud):
     assert retirement.find_sole_replicas(nantes.records, 'paris') == []
 
 
-def test_p9_all_sites_show_a_failed_pull_alike(cloud, failed):
+def test_p9_all_sites_show_a_failed_pull_identically(cloud, failed):
     paris, rennes, nantes = cloud
     for node in cloud:
         cloud.wait_for(

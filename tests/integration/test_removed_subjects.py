@@ -105,7 +105,7 @@ def test_an_unfinished_upload_ends_with_its_site(cloud, status):
     assert nantes.images.download(image) == DATA
 
 
-def test_a_paused_drain_says_so_and_ends_with_its_site(cloud):
+def test_a_paused_drain_is_reported_and_ends_with_its_site(cloud):
     paris, rennes, _ = cloud
     create_and_read(cloud, rennes, DATA)
     rennes.run('transfer', 'pause')

@@ -228,7 +228,7 @@ STATUS = AgentStatus(
 )
 
 
-def test_p9_metrics_are_served_beside_silent_connections():
+def test_p9_metrics_are_served_despite_silent_connections():
     serving = serve_metrics(
         metrics.application(lambda: STATUS), ('127.0.0.1', 0)
     )

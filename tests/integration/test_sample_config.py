@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from geolab import apart
+from geolab import isolation
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -23,7 +23,10 @@ def test_the_sample_is_up_to_date(tmp_path):
             '--output-file',
             str(generated),
         ],
-        env={**os.environ, apart.SCRATCH: ''},  # keeps the real defaults
+        env={
+            **os.environ,
+            isolation.SCRATCH_VARIABLE: '',
+        },  # keeps the real defaults
         check=True,
         capture_output=True,
     )

@@ -107,13 +107,13 @@ def test_fast_streams_cross_a_lossy_link_intact(links):
     assert forward['lost'] and 2_000_000 < forward['bytes'] < 2_300_000
     assert back['bytes'] < 200_000
 
-    def is_told_twice():
+    def is_reported_twice():
         both = links.traffic()['paris-rennes'].values()
         return links.bytes() == {
             'paris-rennes': sum(way['bytes'] for way in both)
         }
 
-    wait(is_told_twice)  # the last packets may still be on their way
+    wait(is_reported_twice)  # the last packets may still be on their way
 
 
 @pytest.mark.parametrize('links', ['delay=1ms'], indirect=True)

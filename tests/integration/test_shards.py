@@ -103,10 +103,10 @@ def test_a_prefetch_completes_a_shard_until_it_is_cancelled(cloud, image):
     assert 0.5 < stored_fraction(nantes, image) < 0.8
 
 
-@pytest.mark.parametrize('trouble', ['down', 'damaged'])
-def test_p8_trimming_needs_a_lease_on_every_other_shard(cloud, image, trouble):
+@pytest.mark.parametrize('fault', ['down', 'damaged'])
+def test_p8_trimming_needs_a_lease_on_every_other_shard(cloud, image, fault):
     paris, _, nantes = cloud
-    if trouble == 'down':
+    if fault == 'down':
         nantes.stop()
     else:
         nantes.run('transfer', 'pause')

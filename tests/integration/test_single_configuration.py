@@ -295,6 +295,6 @@ def test_our_commands_read_the_directories_that_glance_api_reads(
         'conf = configuration.read([], "glance-geo-agent")',
         'print("node", conf.glance_geo.node_name)',
         OS_GLANCE_CONFIG_DIR=str(tmp_path),
-        GLANCE_GEO_CONFIG_PLACE=str(tmp_path / 'place'),
+        GLANCE_GEO_CONFIG_DIR=str(tmp_path / 'place'),
     )
     assert 'node left' in output

@@ -75,7 +75,7 @@ def test_p9_all_interfaces_show_one_state_for_a_site_with_two_nodes(
     site.records.update('placement', image, lambda _: request)
     for node, (state, percent) in zip('ab', reports, strict=False):
         pull = {'state': state} if state else {}
-        site.holds(image, 'rennes', percent, node, **pull)
+        site.report_replica(image, 'rennes', percent, node, **pull)
     site.follow()
     assert state_in_the_api(site, image) == expected
     assert state_in_the_prefetch_list(site) == expected

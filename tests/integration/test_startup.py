@@ -352,7 +352,7 @@ def test_p3_the_agent_starts_on_a_read_only_disk_and_reports_it(cloud):
         paris.stop()
 
 
-def test_the_systemd_unit_may_write_where_the_configuration_says():
+def test_the_systemd_unit_may_write_to_the_configured_directories():
     root = Path(__file__).resolve().parents[2] / 'etc'
     unit = (root / 'systemd' / 'glance-geo-agent.service').read_text()
     (paths,) = re.findall('(?m)^ReadWritePaths=(.*)$', unit)

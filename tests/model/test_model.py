@@ -46,7 +46,7 @@ def impatient(monkeypatch):
     monkeypatch.setattr(checks, 'SETTLE_SECONDS', 60)
 
 
-@pytest.mark.parametrize('run', variants(range(200), each_time=range(6)))
+@pytest.mark.parametrize('run', variants(range(200), fast_values=range(6)))
 def test_the_guarantees_hold_in_a_random_history(rng, run):
     seed = rng.getrandbits(32)
     steps = history.generate(seed)

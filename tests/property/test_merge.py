@@ -82,7 +82,7 @@ KINDS = (
 
 
 @given(histories(), st.sampled_from(KINDS))
-def test_p4_every_kind_of_record_merges_alike(states, kind):
+def test_p4_every_kind_of_record_merges_in_the_same_way(states, kind):
     for state in states:
         state.kind = kind
         state.creation = (

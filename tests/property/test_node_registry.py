@@ -54,7 +54,7 @@ class Nodes(RuleBasedStateMachine):
                 self.site.wait(seconds)
                 self.heartbeat(other)
 
-        self.site.engine.meanwhile = meanwhile
+        self.site.backend.meanwhile = meanwhile
         self.heartbeat(name)
 
     @rule(name=names, seconds=st.sampled_from([3.0, 20.0]))

@@ -47,18 +47,20 @@ complete_replicas = st.dictionaries(
 @given(
     complete_replicas, st.sets(st.binary(min_size=5, max_size=5), max_size=5)
 )
-def test_page_round_trip(told, apart):
-    value = report_compaction.encode_page(told, {'paris.1': 5}, apart, IMAGES)
+def test_page_round_trip(reports, excluded):
+    value = report_compaction.encode_page(
+        reports, {'paris.1': 5}, excluded, IMAGES
+    )
     assert fields.is_value('holding', FIELD, value)
     page = IndexPage(NODE, value)
-    assert len(page) == len(told)
+    assert len(page) == len(reports)
     decoded = page.replicas()
-    assert decoded.keys() == told.keys()
-    for fingerprint, replica in told.items():
+    assert decoded.keys() == reports.keys()
+    for fingerprint, replica in reports.items():
         actual = decoded[fingerprint]
         assert (actual.since, actual.source) == (replica.since, replica.source)
         assert replica.stored <= actual.stored <= replica.stored * 1.002 + 1
-    assert page.excluded == apart
+    assert page.excluded == excluded
     assert page.compacted_images == sorted(IMAGES)
     assert page.seen == {'paris.1': 5}
 

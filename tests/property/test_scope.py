@@ -65,7 +65,7 @@ def test_operators_bind_from_left_to_right():
 
 
 @pytest.mark.parametrize(
-    'text, said',
+    'text, expected_text',
     [
         ('a &', 'a site at its end'),
         ('a ^ b', 'or % at character 3'),
@@ -79,8 +79,8 @@ def test_operators_bind_from_left_to_right():
         pytest.param('a&a|' * 5000 + 'a', 'nesting', id='alternating'),
     ],
 )
-def test_a_parse_error_names_the_problem(text, said):
-    with pytest.raises(errors.UsageInvalid, match=said):
+def test_a_parse_error_names_the_problem(text, expected_text):
+    with pytest.raises(errors.UsageInvalid, match=expected_text):
         grammar.configured_scope(text, {})
 
 

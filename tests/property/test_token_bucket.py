@@ -38,13 +38,13 @@ def burst(rate):
     return max(rate * BURST_SECONDS, MIN_BURST_BYTES)
 
 
-def simulate_grants(buckets, wants, seconds, began=0.0):
+def simulate_grants(buckets, demands, seconds, began=0.0):
     """Yield (time, ticket, bytes) for each grant while all clients have
     constant demand.
     """
     tickets = [
         (Ticket(priority, (NODE, link)), wanted)
-        for priority, link, wanted in wants
+        for priority, link, wanted in demands
     ]
     for tick in range(int(seconds / STEP)):
         now = began + tick * STEP
@@ -79,10 +79,10 @@ def check_windows(grants, rates, max_burst):
 
 
 @given(claims, rate, rate)
-def test_p6_no_window_exceeds_the_rate_plus_a_burst(wants, node, link):
+def test_p6_no_window_exceeds_the_rate_plus_a_burst(demands, node, link):
     buckets = TokenBuckets()
     buckets.set({NODE: node, PARIS: link}, 0.0)
-    grants = list(simulate_grants(buckets, wants, 3))
+    grants = list(simulate_grants(buckets, demands, 3))
     assert grants
     check_windows(grants, [(0.0, node)], burst(node))
     check_windows(
@@ -93,19 +93,19 @@ def test_p6_no_window_exceeds_the_rate_plus_a_burst(wants, node, link):
 
 
 @given(claims, st.lists(rate, min_size=2, max_size=4))
-def test_p6_a_rate_may_change_at_any_time(wants, rates):
+def test_p6_a_rate_may_change_at_any_time(demands, rates):
     buckets = TokenBuckets()
     grants, rate_changes = [], []
     for at, rate in enumerate(rates):
         buckets.set({NODE: rate}, float(at))
         rate_changes.append((float(at), rate))
-        grants += simulate_grants(buckets, wants, 1, float(at))
+        grants += simulate_grants(buckets, demands, 1, float(at))
     check_windows(grants, rate_changes, max(map(burst, rates)))
 
 
-def shares(buckets, wants, seconds):
+def shares(buckets, demands, seconds):
     bytes_by_priority = dict.fromkeys(Priority, 0)
-    for now, ticket, size in simulate_grants(buckets, wants, seconds):
+    for now, ticket, size in simulate_grants(buckets, demands, seconds):
         if now >= 2 * BURST_SECONDS:
             bytes_by_priority[ticket.priority] += size
     return bytes_by_priority
@@ -142,12 +142,12 @@ def test_p6_the_highest_priority_goes_first_without_starving_others(
 def test_p6_a_tiny_link_limit_does_not_delay_other_links():
     buckets = TokenBuckets()
     buckets.set({NODE: 10_000_000, PARIS: 1000}, 0.0)
-    wants = [(Priority.BOOT, PARIS, MIN_BURST_BYTES)] * 20 + [
+    demands = [(Priority.BOOT, PARIS, MIN_BURST_BYTES)] * 20 + [
         (Priority.PLACEMENT, RENNES, 1_000_000)
     ]
     rennes_bytes = sum(
         size
-        for _, ticket, size in simulate_grants(buckets, wants, 10)
+        for _, ticket, size in simulate_grants(buckets, demands, 10)
         if RENNES in ticket.rates
     )
     assert rennes_bytes > 0.9 * 10_000_000 * 10

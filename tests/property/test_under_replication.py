@@ -53,17 +53,17 @@ def store_with_reports(chunk_counts, **properties):
 
 
 @given(
-    told=st.fixed_dictionaries(
+    reported=st.fixed_dictionaries(
         {site: st.sampled_from([None, 0, 3, 4]) for site in SITES}
     ),
     absent=st.frozensets(st.sampled_from(SITES)),
     copies=st.integers(1, 4),
 )
 def test_p9_too_few_healthy_replicas_are_under_replication(
-    told, absent, copies
+    reported, absent, copies
 ):
     records = store_with_reports(
-        told, geo_policy='replicas', geo_replicas=str(copies)
+        reported, geo_policy='replicas', geo_replicas=str(copies)
     )
     decision = ReplicaSet(SITES[:copies], 'so it is', copies)
     records.update(
@@ -71,7 +71,7 @@ def test_p9_too_few_healthy_replicas_are_under_replication(
         ID,
         lambda _: {replica_set.FIELD: replica_set.to_document(decision)},
     )
-    good = {site for site in SITES if told[site] == 4} - absent
+    good = {site for site in SITES if reported[site] == 4} - absent
     shortfall = find_under_replication(
         records,
         read_image_info(records.get('image', ID)),

@@ -31,17 +31,17 @@ cp -r /tmp/wheel/glance/tests/{etc,var} \
 
 @pytest.fixture(scope='module')
 def machine(tmp_path_factory):
-    machines.needed()
+    machines.skip_if_unavailable()
     debians, ours = documents.steps('three-sites')[:2]
     with machines.Network() as network:
         operator = reader.Reader(network, tmp_path_factory.mktemp('debian'))
         operator.install_debians(debians)
         operator.install_debians(dataclasses.replace(debians, text=_FOR_TESTS))
         template = operator.template()
-        template.must(_DATA_OF_TESTS, online=True)
+        template.check_output(_DATA_OF_TESTS, online=True)
         operator.type(ours, template)
         # Remove the source, so that the tests use the installed package.
-        template.must('cd ~/glance_geo; rm -r glance_geo *.egg-info')
+        template.check_output('cd ~/glance_geo; rm -r glance_geo *.egg-info')
         yield template
 
 
@@ -51,9 +51,11 @@ def test_debians_glance_serves(machine, suite):
 
 
 def test_the_package_has_every_driver(machine):
-    machine.must(
+    machine.check_output(
         'cd ~/glance_geo; python3 -m pytest -q -p no:cacheprovider '
         'tests/faults/test_riak_security.py tests/unit/test_url_secrets.py '
         'tests/conformance -m "not long" -k "riak or url_secrets"'
     )
-    machine.must(f'cd /; python3 -c {shlex.quote(suites.LOAD_DRIVERS)}')
+    machine.check_output(
+        f'cd /; python3 -c {shlex.quote(suites.LOAD_DRIVERS)}'
+    )

@@ -32,7 +32,7 @@ def ask(client, method, path, **options):
     return answer.json() if answer.content else None
 
 
-def is_shown_alike(one, other, path):
+def is_shown_identically(one, other, path):
     answers = [client.http.get(f'/v2/{path}') for client in (one, other)]
     if any(answer.status_code == 404 for answer in answers):
         return False  # not replicated yet
@@ -74,7 +74,7 @@ def images(writer, other, rng):
         views = {'os_geo_home', 'os_geo_availability'}
         assert changed - views <= {'name', 'updated_at'}
     member = f'images/{created[-1]}/members/{MEMBER}'
-    wait(lambda: is_shown_alike(writer, other, member), _SECONDS)
+    wait(lambda: is_shown_identically(writer, other, member), _SECONDS)
     ask(other, 'PUT', member, json={'status': 'accepted'})
     wait(lambda: ask(writer, 'GET', member)['status'] == 'accepted', _SECONDS)
     assert other.delete(created[-1]).status_code == 204
@@ -93,7 +93,7 @@ def metadefs(writer, other, rng):
         'resource_type_associations': [{'name': 'OS::Glance::Image'}],
     }
     ask(writer, 'POST', 'metadefs/namespaces', json=namespace)
-    wait(lambda: is_shown_alike(writer, other, path), _SECONDS)
+    wait(lambda: is_shown_identically(writer, other, path), _SECONDS)
     before = ask(writer, 'GET', path)
     ask(other, 'PUT', path, json={'namespace': name, 'description': 'seen'})
     wait(lambda: 'description' in ask(writer, 'GET', path), _SECONDS)
@@ -145,7 +145,7 @@ def test_p4_two_releases_share_a_redis_during_an_upgrade(lab, old, new, rng):
         'paris', 'new', [*argv, services.APPLICATION], lab.environment('paris')
     )
     site = {'endpoint': f'http://{address}'}
-    lab.wait('paris', 'new', lambda: services.api_answers(site))
+    lab.wait('paris', 'new', lambda: services.api_responds(site))
     older, newer = Client(lab, 'paris', ADMIN), Client(lab, 'paris', ADMIN)
     newer.http.base_url = site['endpoint']
     exchange(older, newer, rng)

@@ -118,7 +118,7 @@ def test_the_server_includes_its_configuration_files(source, dist, version):
 def test_the_debian_packages_are_complete_and_pass_lintian(
     source, version, tmp_path
 ):
-    machines.needed()
+    machines.skip_if_unavailable()
     contents = {
         'glance-geo': files(source, 'glance_geo'),
         'python3-glance-geo-client': files(
@@ -130,16 +130,22 @@ def test_the_debian_packages_are_complete_and_pass_lintian(
         operator = reader.Reader(network, tmp_path)
         step = documents.steps('three-sites')[0]
         operator.install_debians(dataclasses.replace(step, text=BUILD_TOOLS))
-        operator.switch_on('builder')
+        operator.start_machine('builder')
         machine = operator.sites['builder']
         machines.copy_source(machine.path('/root/source'))
         build = 'source/deploy/debian/build'
         script = f'exec 2>&1; {build} /srv; {build} --compute /srv'
-        log = machine.must(script, online=True)
+        log = machine.check_output(script, online=True)
         assert WARNING.findall(log) == []
         for name, expected in contents.items():
-            field = machine.must(f'dpkg-deb --field /srv/{name}.deb Version')
+            field = machine.check_output(
+                f'dpkg-deb --field /srv/{name}.deb Version'
+            )
             assert field.strip().replace('~', '') == version
-            listing = machine.must(f'dpkg-deb --contents /srv/{name}.deb')
+            listing = machine.check_output(
+                f'dpkg-deb --contents /srv/{name}.deb'
+            )
             assert not [f for f in expected if f'/{f}\n' not in listing]
-        machine.must('lintian --allow-root --fail-on error,warning /srv/*.deb')
+        machine.check_output(
+            'lintian --allow-root --fail-on error,warning /srv/*.deb'
+        )

@@ -28,7 +28,7 @@ class BackendLab(labs.Lab):
         self.database_links = []
 
     @contextlib.contextmanager
-    def database_cut_off(self, fault):
+    def database_disconnected(self, fault):
         """Disconnect rennes from the shared database, if there is one.
 
         :param fault: ``refused`` breaks connections and refuses new ones;

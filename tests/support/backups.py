@@ -21,12 +21,12 @@ OWNER = f'geo at {NODE}'
 class Paris:
     """The node, and the uploads that it acknowledged.
 
-    :ivar told: image -> digest of its data, for images that were not deleted
+    :ivar expected: image -> digest of its data, unless it was deleted
     """
 
     def __init__(self, directory, backup):
         self.directory, self.backup = directory, backup
-        self.told = {}
+        self.expected = {}
         self.open()
 
     @property
@@ -55,15 +55,15 @@ class Paris:
     # -- clients ----------------------------------------------------------
     def create(self, image, data):
         uploads.create(self.records, self.store, 'paris', image, data)
-        self.told[image] = hashlib.sha256(data).hexdigest()
+        self.expected[image] = hashlib.sha256(data).hexdigest()
 
     def delete(self, image):
         uploads.delete(self.records, image)
-        del self.told[image]
+        del self.expected[image]
 
     def read(self):
         """Return the images that clients can read now, in the form of
-        ``told``.
+        ``expected``.
         """
         digests = {}
         for record in self.records.list('image'):
@@ -116,7 +116,7 @@ class Paris:
             ),
         )
 
-    def in_the_way(self, merge=False):
+    def restore_blockers(self, merge=False):
         backup = restore.select_backup(self.backup, True, True)
         present = None
         if (self.directory / 'm.db').exists():
@@ -131,7 +131,7 @@ class Paris:
 
     def restore(self, merge=False):
         """Restore the closed node from the backup, and open it."""
-        assert not self.in_the_way(merge)
+        assert not self.restore_blockers(merge)
         backup = restore.select_backup(self.backup, True, True)
         backups.verify(self.backup, backup)
         done = restore.restore(self.backup, backup, self.node())

@@ -57,7 +57,7 @@ class Link(Peer):
 
     def __init__(self, origin, left=None):
         super().__init__(origin)
-        self.left, self.calls, self.came, self.most = left, 0, 0, 0
+        self.left, self.calls, self.received, self.most = left, 0, 0, 0
         self.asked = 0
 
     @contextlib.contextmanager
@@ -67,7 +67,7 @@ class Link(Peer):
         if self.left is not None:
             self.left -= 1
             if self.left < 0:
-                raise errors.Unreachable('cut off')
+                raise errors.Unreachable('disconnected')
         yield
         self.most = max(self.most, self.origin.backend.given - before)
 
@@ -77,7 +77,7 @@ class Link(Peer):
             self._call(),
             super().records(vector, bootstrap, **continuation) as frames,
         ):
-            self.came += len(frames)
+            self.received += len(frames)
             yield frames
 
     @contextlib.contextmanager

@@ -7,7 +7,7 @@ site's files in /etc/glance, and exits with status 0 on success.
 
 import sys
 
-from geolab import apart
+from geolab import isolation
 
 from tests.support.labs import Client, Lab, Stores, command
 
@@ -20,7 +20,7 @@ class ExposedLab(Lab):
 
     def environment(self, name):
         variables = super().environment(name)
-        variables.pop(apart.PLACE)
+        variables.pop(isolation.CONFIG_DIR_VARIABLE)
         return variables
 
 

@@ -6,7 +6,7 @@ import os
 import shutil
 
 import pytest
-from geolab import apart
+from geolab import isolation
 
 _TIMEOUT_MS = 90_000
 
@@ -23,7 +23,10 @@ def chromium():
         browser = driver.chromium.launch(
             executable_path=program,
             # Chromium keeps its crash reports there, even with a new profile.
-            env={**os.environ, 'XDG_CONFIG_HOME': os.environ[apart.SCRATCH]},
+            env={
+                **os.environ,
+                'XDG_CONFIG_HOME': os.environ[isolation.SCRATCH_VARIABLE],
+            },
             args=[
                 '--disable-gpu',
                 '--no-proxy-server',

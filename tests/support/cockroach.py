@@ -160,9 +160,9 @@ class PostgreSQL:
                 group=self._user,
                 cwd=self.directory,
             )
-        until(self._answers, what=f'postgres, see {self.directory}/log')
+        until(self._responds, what=f'postgres, see {self.directory}/log')
 
-    def _answers(self):
+    def _responds(self):
         try:
             self.connect('postgres').close()
             return True

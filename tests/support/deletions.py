@@ -61,7 +61,7 @@ class SyncedStores:
                 audits.audit(to, Peer(source))
             self.meet()
 
-    def put_back(self, name, backup):
+    def restore_backup(self, name, backup):
         backend = restored(self.stores[name].backend, URL, backup)
         self.stores[name] = RecordStore(backend, name)
 
@@ -127,7 +127,7 @@ def _resource_type(calls):
     )
 
 
-def hold(store, here):
+def report_replica(store, here):
     store.update(
         'holding',
         report_id(ID, 'paris/paris'),
@@ -145,14 +145,14 @@ def hold(store, here):
     )
 
 
-def _holding(calls):
+def _image_with_replica(calls):
     _image(calls)
-    hold(calls.records, 3)
+    report_replica(calls.records, 3)
 
 
-def _delete_image_held(calls):
+def _delete_image_with_replica(calls):
     calls.image_destroy(ADMIN, ID)
-    hold(calls.records, 0)
+    report_replica(calls.records, 0)
 
 
 def decide(store, *sites):
@@ -201,8 +201,16 @@ DELETED = {
         _resource_type,
         lambda calls: calls.metadef_resource_type_delete(ADMIN, 'T'),
     ),
-    'a holding': ('holding', _holding, lambda calls: hold(calls.records, 0)),
-    'a holding and its image': ('holding', _holding, _delete_image_held),
+    'a holding': (
+        'holding',
+        _image_with_replica,
+        lambda calls: report_replica(calls.records, 0),
+    ),
+    'a holding and its image': (
+        'holding',
+        _image_with_replica,
+        _delete_image_with_replica,
+    ),
     'a decision': (
         'placement',
         _decision,

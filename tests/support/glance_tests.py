@@ -51,7 +51,7 @@ class OnGeo:
         # own, under the same store names.
         super().setup_stores()
         if not CONF.enabled_backends:
-            return  # The test brings a store of its own, such as Cinder's.
+            return  # The test has its own store, such as Cinder's.
         stores = {name: 'geo' for name in ('store1', 'store2', 'store3')}
         self.config(enabled_backends=stores)
         for name in stores:

@@ -14,7 +14,7 @@ def of(lab, site, image):
     ]
 
 
-def held(lab, site, image):
+def replica_states(lab, site, image):
     rows = json.loads(
         command(lab, site, 'glance-geo', 'image', 'show', image, '-f', 'json')
     )

@@ -20,7 +20,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / 'tools'))
 from geolab import ipfs, lab, planning  # noqa: E402
 
 
-def needed():
+def skip_if_unavailable():
     """Skip the test if Kubo is not installed."""
     if ipfs.binary() is None:
         pytest.skip('needs Kubo: run "make kubo", or set GLANCE_GEO_IPFS')
@@ -71,7 +71,7 @@ class Kubo:
                 argv, stdout=log, stderr=log, env=environment
             )
         deadline = time.monotonic() + 60
-        while not ipfs.answers(self.site['ipfs_api']):
+        while not ipfs.responds(self.site['ipfs_api']):
             assert self.process.poll() is None, (
                 self.directory / 'ipfs.log'
             ).read_text()

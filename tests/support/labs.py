@@ -221,7 +221,7 @@ def restart_with(lab, site, role, setup):
     lab.kill(site, role)
     argv = [sys.executable, '-c', program, *service.argv]
     lab.spawn(site, role, argv, service.environment)
-    lab.wait(site, role, service.answers)
+    lab.wait(site, role, service.responds)
 
 
 def figures(lab, site):

@@ -25,7 +25,7 @@ from tests.support import preloaded
 from tests.support.polling import poll
 
 EXIT_SECONDS = 30
-"""How long a thread or process that was told to stop may take to exit."""
+"""How long a thread or process that was asked to stop may take to exit."""
 
 DEFAULT_DIRECTORIES = [
     f'{parent}/glance-geo' for parent in ('/etc', '/run', '/var/lib')

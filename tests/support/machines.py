@@ -45,7 +45,7 @@ set -e -o pipefail
 """
 
 
-def needed():
+def skip_if_unavailable():
     """Skip the test on a host that can't run such machines."""
     if os.geteuid():
         pytest.skip('machines of systemd-nspawn need root')
@@ -178,7 +178,7 @@ class Machine:
         network.callback(self.stop)
         self._pid = until(self._first_process, 300, f'the start of {name}')
         if '--boot' in runs:
-            self.must(
+            self.check_output(
                 'until systemctl is-active --quiet multi-user.target; '
                 'do sleep 1; done'
             )
@@ -225,7 +225,7 @@ class Machine:
             timeout=3600 if online else seconds,
         )
 
-    def must(self, script: str, online=False) -> str:
+    def check_output(self, script: str, online=False) -> str:
         """Return the standard output of commands that have to succeed."""
         done = self.run(script, online)
         assert done.returncode == 0, f'{script}\n{done.stdout}{done.stderr}'

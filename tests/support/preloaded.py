@@ -32,7 +32,7 @@ from pathlib import Path
 
 import stevedore
 from cliff import help
-from geolab import apart
+from geolab import isolation
 
 from tests.support import library_costs
 
@@ -241,7 +241,7 @@ def _server(imports, variables):
             stdin=subprocess.DEVNULL,
             cwd=Path(__file__).parents[2],
             env={
-                **apart.environment(),
+                **isolation.environment(),
                 **dict(variables),
                 _PLACE: ' ' * _PLACE_BYTES,
             },
@@ -295,8 +295,8 @@ def _take_over(request, files):
     os.environ.clear()
     os.environ.update(request['environment'])
     _show_environment()
-    if place := os.environ.get(apart.PLACE):
-        apart.keep_apart(place)
+    if place := os.environ.get(isolation.CONFIG_DIR_VARIABLE):
+        isolation.redirect_directories(place)
 
 
 def _show_environment():

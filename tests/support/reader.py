@@ -71,11 +71,11 @@ class Reader:
             self._network, 101, 'template', self._directory / 'template'
         )
         machines.copy_source(machine.path('/root/glance_geo'))
-        machine.must(_GIVEN)
+        machine.check_output(_GIVEN)
         self.layers.insert(0, machine.disk)
         return machine
 
-    def switch_on(self, site: str) -> None:
+    def start_machine(self, site: str) -> None:
         """Start the machine of one more site, at the next address."""
         self.sites[site] = self._machine(
             self._network, len(self.sites) + 1, site, self._directory / site

@@ -82,9 +82,9 @@ class RedisServer:
             self._process = subprocess.Popen(
                 self._options, stdout=log, stderr=log
             )
-        until(self._answers, what=f'redis-server, see {self.directory}/log')
+        until(self._responds, what=f'redis-server, see {self.directory}/log')
 
-    def _answers(self):
+    def _responds(self):
         try:
             return self.client().ping()
         except redis.exceptions.RedisError:

@@ -42,12 +42,12 @@ class Interrupted:
     :ivar meanwhile: called once, before the next write
     """
 
-    def __init__(self, engine):
-        self._engine = engine
+    def __init__(self, backend):
+        self._backend = backend
         self.meanwhile = None
 
     def __getattr__(self, name):
-        return getattr(self._engine, name)
+        return getattr(self._backend, name)
 
     def _interrupt(self):
         callback, self.meanwhile = self.meanwhile, None
@@ -56,19 +56,19 @@ class Interrupted:
 
     def put(self, *what, **how):
         self._interrupt()
-        return self._engine.put(*what, **how)
+        return self._backend.put(*what, **how)
 
     def delete(self, *what, **how):
         self._interrupt()
-        return self._engine.delete(*what, **how)
+        return self._backend.delete(*what, **how)
 
 
 class Nodes:
     """A group of nodes and their simulated time."""
 
-    def __init__(self, engine):
-        self.engine = Interrupted(engine)
-        self.notes = LocalStateStore(self.engine, 'paris')
+    def __init__(self, backend):
+        self.backend = Interrupted(backend)
+        self.notes = LocalStateStore(self.backend, 'paris')
         self.now = 0.0
         self.behind = {}
         self.nodes = {}

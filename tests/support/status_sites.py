@@ -107,9 +107,9 @@ class WatchedSite:
         self.records.update('image', image, lambda _: fields)
         return image
 
-    def holds(self, image, site, percent=100, node=None, **pull):
+    def report_replica(self, image, site, percent=100, node=None, **pull):
         """Write a site's replica report for an image."""
-        holding = {
+        value = {
             'image': image,
             'site': site,
             'node': node_name(site, node),
@@ -130,7 +130,7 @@ class WatchedSite:
         report = writer.update(
             'holding',
             report_id(image, node_name(site, node)),
-            lambda _: {'holding': holding},
+            lambda _: {'holding': value},
         )
         if writer is not self.records:
             self.records.merge(report)
@@ -154,7 +154,7 @@ def site(tmp_path):
     watched_site.stop()
 
 
-def among_500(directory, rng):
+def one_of_500(directory, rng):
     """Return one of 500 sites in six zones; edge-007 is down."""
     site = WatchedSite(
         directory, [f'edge-{number:03}' for number in range(499)]

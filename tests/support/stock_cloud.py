@@ -99,21 +99,23 @@ def _tutorial(number: int) -> list[documents.Block]:
 
 def _switch_on(operator: reader.Reader, names) -> None:
     for name in names:
-        operator.switch_on(name)
+        operator.start_machine(name)
     operator.follow([*_tutorial(2), _tutorial(3)[0]], everywhere=names)
 
 
 def _start_site(machine: machines.Machine, database: str = _SQLITE) -> None:
     site = machine.name
     more = _NAMED_STORE if site == 'rennes' else ''
-    machine.must('systemctl enable --now keystone')
-    machine.must(_GLANCE.format(site=site, database=database, more=more))
+    machine.check_output('systemctl enable --now keystone')
+    machine.check_output(
+        _GLANCE.format(site=site, database=database, more=more)
+    )
     upload(machine, f'old-{site}')
 
 
 def upload(machine: machines.Machine, name: str, options: str = '') -> None:
     """Create an image as alice. It contains its name, repeated."""
-    machine.must(
+    machine.check_output(
         f'{AS_ALICE}seq -f "{name} %g" 50000 > upload.raw\n'
         f'openstack image create --file upload.raw {options} {name}'
     )
@@ -143,13 +145,13 @@ def start_fourth_site(operator: reader.Reader) -> None:
     """Start lyon and lyon-b, which share MariaDB, and an unused Redis."""
     _switch_on(operator, ['lyon', 'lyon-b'])
     operator.follow(documents.steps('sites')[:1])
-    operator.sites['paris'].must(
+    operator.sites['paris'].check_output(
         'rsync -aR /etc/glance/glance.conf.d 192.0.2.5:/'
     )
-    operator.sites['lyon'].must(_DATABASES)
+    operator.sites['lyon'].check_output(_DATABASES)
     _start_site(operator.sites['lyon'], _MARIADB)
     # glance-api would start this Keystone, which has no keys.
-    operator.sites['lyon-b'].must('systemctl mask keystone')
-    operator.sites['lyon-b'].must(
+    operator.sites['lyon-b'].check_output('systemctl mask keystone')
+    operator.sites['lyon-b'].check_output(
         _GLANCE.format(site='lyon', database=_MARIADB, more='')
     )

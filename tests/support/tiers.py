@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 
-def variants(values: Iterable[Any], each_time: Collection[Any]) -> list[Any]:
-    """Return a test's parameters; all but ``each_time`` are marked long."""
+def variants(values: Iterable[Any], fast_values: Collection[Any]) -> list[Any]:
+    """Return a test's parameters; all but ``fast_values`` are marked long."""
     return [
         value
-        if value in each_time
+        if value in fast_values
         else pytest.param(
             *(value if isinstance(value, tuple) else [value]),
             marks=pytest.mark.long,

@@ -51,7 +51,7 @@ class User:
             client.wait_active(image)
         return image
 
-    def held(self, site, image):
+    def replica_state(self, site, image):
         """Return the state of a site's replica, as that site reports it."""
         response = self.at[site].http.get(f'/v2/geo/images/{image}/replicas')
         rows = response.json()['replicas']

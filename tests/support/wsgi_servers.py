@@ -41,25 +41,27 @@ WSGISocketPrefix {directory}/run/wsgi
 
 
 def _program(name):
-    beside = shutil.which(Path(sys.executable).with_name(name))
-    return beside or shutil.which(name) or pytest.skip(f'needs {name}')
+    in_environment = shutil.which(Path(sys.executable).with_name(name))
+    return in_environment or shutil.which(name) or pytest.skip(f'needs {name}')
 
 
-def _written(directory, name, text):
+def _write_file(directory, name, text):
     (directory / 'etc' / name).write_text(text)
     return str(directory / 'etc' / name)
 
 
 def gunicorn(directory, address):
     sample = (_ETC / 'gunicorn/glance-api.py').read_text()
-    file = _written(directory, 'server.py', sample.replace(_ADDRESS, address))
+    file = _write_file(
+        directory, 'server.py', sample.replace(_ADDRESS, address)
+    )
     return [sys.executable, '-m', 'gunicorn', '--config', file]
 
 
 def _uwsgi(directory, text):
     """Return the uWSGI command line, preferring Debian's Python variant."""
     program = shutil.which('uwsgi_python3') or _program('uwsgi')
-    file = _written(directory, 'server.ini', text)
+    file = _write_file(directory, 'server.ini', text)
     return [program, '--ini', file, '--virtualenv', sys.prefix]
 
 
@@ -104,7 +106,7 @@ def mod_wsgi(directory, address):
     return [
         *(() if os.geteuid() else nobody),
         *(_program('apache2'), '-DFOREGROUND'),
-        *('-f', _written(directory, 'apache.conf', text)),
+        *('-f', _write_file(directory, 'apache.conf', text)),
     ]
 
 
@@ -117,7 +119,7 @@ def eventlet(directory, address):
     return [
         _program('glance-api'),
         *('--config-file', str(directory / 'etc' / 'glance-api.conf')),
-        *('--config-file', _written(directory, 'server.conf', text)),
+        *('--config-file', _write_file(directory, 'server.conf', text)),
     ]
 
 
@@ -142,10 +144,10 @@ class Server:
 
     def start(self):
         self.spawn()
-        self._lab.wait(self._site, 'glance-api', self.answers)
+        self._lab.wait(self._site, 'glance-api', self.responds)
 
-    def answers(self):
-        return services.api_answers(self._lab.sites[self._site])
+    def responds(self):
+        return services.api_responds(self._lab.sites[self._site])
 
     def kill(self):
         self._lab.kill(self._site, 'glance-api')

@@ -37,7 +37,7 @@ def disturb(rng, stores, times):
             )
 
 
-def alike(stores):
+def are_equal(stores):
     return len({digest_of(store) for store in stores}) == 1 and not any(
         store.unreadable for store in stores
     )
@@ -60,7 +60,7 @@ def test_p4_batched_audit_repairs_the_same_as_a_single_pass(rng):
                 item = audits.audit(to, link)
                 assert link.most <= 16 * 64, 'of one request'
         if not lost:
-            assert alike(stores)
+            assert are_equal(stores)
         assert {
             item.key
             for item in stores[0].all_states()
@@ -80,7 +80,7 @@ def test_p4_interrupted_audit_resumes(rng):
     paris, rennes, link = damaged_sites(rng)
     maintenance = audits.maintenance(rennes, link)
     cuts = audits.audit_over_flaky_link(maintenance, link, rng, 4)
-    assert alike([paris, rennes])
+    assert are_equal([paris, rennes])
     assert maintenance.last.merged == maintenance.repaired > 0
     # Only the calls that failed are repeated.
     assert link.calls == uninterrupted.calls + cuts
@@ -135,7 +135,7 @@ def test_p4_writes_between_batches_are_not_differences(rng):
                     lambda present: {'name': 'new'},
                 )
     sync_all([paris, rennes])
-    assert alike([paris, rennes])
+    assert are_equal([paris, rennes])
     assert {
         len({record.key for record in store.everything()})
         for store in (paris, rennes)

@@ -36,7 +36,7 @@ def test_the_committed_plots_can_be_redrawn(tmp_path):
     assert drawn == {path.name for path in RESULTS.glob('*.svg')}
 
 
-def test_disguised_image_differs_but_compresses_alike(tmp_path):
+def test_disguised_image_differs_but_compresses_equally(tmp_path):
     data = (b'a line of text\n' * 9 + bytes(100)) * 3000
     path = tmp_path / 'x.raw'
     path.write_bytes(data)

@@ -80,7 +80,7 @@ def test_pages_are_followed_but_not_to_other_hosts(requests_mock):
 
 
 @pytest.mark.parametrize(
-    'answer, said',
+    'answer, expected_text',
     [
         ({'status_code': 404}, 'does not serve /v2/geo: ask its operator'),
         ({'status_code': 502, 'text': '<h1>Bad\nGateway</h1>'}, '^Bad Gate'),
@@ -89,9 +89,11 @@ def test_pages_are_followed_but_not_to_other_hosts(requests_mock):
         ({'exc': requests.ReadTimeout}, 'timed out after 120 s'),
     ],
 )
-def test_unexpected_responses_are_explained(requests_mock, answer, said):
+def test_unexpected_responses_are_explained(
+    requests_mock, answer, expected_text
+):
     requests_mock.get('http://a/v2/geo/sites', **answer)
-    with pytest.raises(errors.ClientError, match=said):
+    with pytest.raises(errors.ClientError, match=expected_text):
         api.Api(session.Session(), 'http://a').items('/geo/sites', 'sites')
 
 
@@ -148,7 +150,7 @@ def test_regions_with_the_same_site_name_are_not_confused():
     assert 'a-1, a_1' in str(selection.failed['a-1'])
 
 
-def test_five_hundred_sites_that_fail_alike_take_one_line(capsys):
+def test_five_hundred_sites_with_the_same_failure_take_one_line(capsys):
     def fail(site):
         raise errors.RequestRejected('not yours', 403)
 

@@ -107,7 +107,7 @@ def test_a_table_shows_a_detail_column_on_request():
     assert table_rows(run(Sizes, '-c', 'note')[1])[:2] == [['Note'], ['x']]
 
 
-def test_an_empty_list_says_so_only_in_a_table():
+def test_an_empty_list_is_announced_only_in_a_table():
     assert run(NoSizes) == (0, 'No sizes found.\n')
     assert json.loads(run(NoSizes, '-f', 'json')[1]) == []
     assert run(NoSizes, '-f', 'value') == (0, '')

@@ -85,7 +85,7 @@ def status(**changes):
 
 
 @pytest.mark.parametrize(
-    'changes, level, said',
+    'changes, level, expected_text',
     [
         ({}, Level.OK, 'site paris, 2 peers reachable'),
         ({'peers': []}, Level.OK, '0 peers'),
@@ -194,11 +194,13 @@ def status(**changes):
         ),
     ],
 )
-def test_check_reports_problems_with_their_severity(changes, level, said):
+def test_check_reports_problems_with_their_severity(
+    changes, level, expected_text
+):
     actual_level, text = health.summary(
         from_document(status(**changes), AgentStatus)
     )
-    assert (actual_level, said in text) == (level, True), text
+    assert (actual_level, expected_text in text) == (level, True), text
     assert '\n' not in text
 
 

@@ -119,7 +119,7 @@ def test_restored_image_keeps_its_default_placement(paris):
     merge_all(paris, rennes)
 
     rennes.records.trash_period_us = 7 * 86_400_000_000
-    restored = trash.restore(rennes, ID, is_local=lambda bits: True)
+    restored = trash.restore(rennes, ID, is_local=lambda image_info: True)
     assert read_image_info(restored).properties['geo_policy'] == 'local'
 
 

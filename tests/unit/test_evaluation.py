@@ -8,7 +8,7 @@ import sys
 import time
 
 import pytest
-from geolab import apart, clocks
+from geolab import clocks, isolation
 from geolab.processes import LabError
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -17,9 +17,9 @@ from studylib.evaluation import findings, matrix, report
 from studylib.evaluation.matrix import Cell
 from studylib.evaluation.results import Results
 
-ENGINES = ('sqlite', 'redis', 'postgresql')
+BACKENDS = ('sqlite', 'redis', 'postgresql')
 ALL = matrix.cells(
-    matrix.SCENARIOS, ENGINES, matrix.SITES, matrix.RTTS, matrix.LOSSES
+    matrix.SCENARIOS, BACKENDS, matrix.SITES, matrix.RTTS, matrix.LOSSES
 )
 CONDITIONS = {'rate': 100, 'cc': 'cubic', 'testbed': None}
 RUN = dict.fromkeys(('command', 'date', 'commit', 'machine', 'software'), 'x')
@@ -31,7 +31,7 @@ def test_a_budget_takes_whole_comparisons_that_fit(budget, seed):
     chosen = matrix.within(budget, ALL)
     assert matrix.seconds(chosen) <= budget
     points = collections.Counter(cell.point for cell in chosen)
-    assert set(points.values()) <= {len(ENGINES)}
+    assert set(points.values()) <= {len(BACKENDS)}
     assert sorted(matrix.ordered(chosen, seed, 15)) == sorted(chosen)
 
 
@@ -60,7 +60,7 @@ def test_backends_alternate_if_their_clouds_fit_together():
         most = max(most, len(deployed))
         if cell == last[cell.deployment]:
             deployed.remove(cell.deployment)
-    assert most == len(ENGINES)
+    assert most == len(BACKENDS)
 
 
 def timed(backend, cpu=0.5, **kinds):
@@ -81,7 +81,7 @@ def timed(backend, cpu=0.5, **kinds):
         (timed('sqlite', show=1), 'SQLite per site.', 'MISSED'),
         (timed('sqlite', 0.81, show=1, list=1), 'The median', 'LAN: no valid'),
     ],
-    ids=['faster', 'slower', 'unanswered', 'void'],
+    ids=['faster', 'slower', 'unanswered', 'invalid'],
 )
 def test_verdicts_follow_the_cells(ours, best, goal):
     choice, share = findings.of(ours | timed('postgresql', show=10, list=10))
@@ -104,22 +104,22 @@ def test_verdict_compares_despite_a_single_backend_in_a_larger_cloud():
     assert '(3 sites, 100 ms): SQLite' in finding.verdict
 
 
-def test_a_report_shows_what_is_void_and_what_failed(tmp_path):
+def test_a_report_shows_invalid_and_failed_cells(tmp_path):
     results, failed = Results(tmp_path), Cell('burst', 'redis', 9, 20, 0.1)
-    results.begin(CONDITIONS, RUN)
+    results.start_run(CONDITIONS, RUN)
     ((busy, result),) = timed('sqlite', 0.9, show=3).items()
-    results.keep(busy, result)
-    results.keep(failed, {'error': '<b>broke'})
-    assert results.lacking([busy, failed]) == [failed]
+    results.save(busy, result)
+    results.save(failed, {'error': '<b>broke'})
+    assert results.missing_cells([busy, failed]) == [failed]
     document = report.write(results)
-    assert ([*document['void']], [*document['failed']]) == (
+    assert ([*document['invalid']], [*document['failed']]) == (
         [str(busy)],
         [str(failed)],
     )
     page = (tmp_path / 'report.html').read_text()
     assert 'ms†' in page and '&lt;b&gt;broke' in page
     with pytest.raises(LabError, match='has cc cubic, not bbr'):
-        results.begin({**CONDITIONS, 'cc': 'bbr'}, RUN)
+        results.start_run({**CONDITIONS, 'cc': 'bbr'}, RUN)
 
 
 def test_only_one_study_can_use_a_directory(tmp_path):
@@ -136,8 +136,8 @@ def test_only_one_study_can_use_a_directory(tmp_path):
 @pytest.mark.parametrize(
     'option, advice',
     [
-        ('--engines=oracle', 'use sqlite'),
-        ('--engines=riak', 'riak=URL'),
+        ('--backends=oracle', 'use sqlite'),
+        ('--backends=riak', 'riak=URL'),
         ('--sites=1000', '2 to 64'),
         ('--rtts=nan', '0 to 2000'),
         ('--budget=20', '20m'),
@@ -157,7 +157,7 @@ def test_a_sites_clock_jumps_while_its_process_runs(tmp_path):
             '-uc',
             'import time; input("\\n"); print(time.time())',
         ],
-        env=apart.environment(tmp_path),
+        env=isolation.environment(tmp_path),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
     ) as process:

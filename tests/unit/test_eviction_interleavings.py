@@ -93,7 +93,7 @@ class Node:
         self.site = site
         self.store = Store()
         self.world = world
-        self.heard = []
+        self.responses = []
         runtime = InlineRuntime()
         self.leases = leases.LeaseManager(runtime, site, log, self.store)
         self.evictor = Evictor(
@@ -115,7 +115,7 @@ class Node:
         try:
             self.evictor.evict(copy)
         except errors.ImageDataUnavailable:
-            self.heard.append('stays')
+            self.responses.append('stays')
 
 
 class Link:
@@ -126,10 +126,10 @@ class Link:
         self._near, self._far = near, far
 
     def call(self, route, request):
-        if not self._near.heard:
+        if not self._near.responses:
             step()
         response = self._far.leases.grant(request)
-        self._near.heard.append(response.results[0] is True)
+        self._near.responses.append(response.results[0] is True)
         step()  # the response is in flight
         return response
 
@@ -156,7 +156,7 @@ class World:
                 node.store.has,
                 len(node.leases._evictions),
                 len(node.leases._verified),
-                *node.heard,
+                *node.responses,
             )
             for node in self.nodes.values()
         )

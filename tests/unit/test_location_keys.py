@@ -275,11 +275,11 @@ def test_command_rotates_the_ca_key_file_in_steps(path, clock):
 
 
 @pytest.mark.parametrize(
-    'arguments, says',
+    'arguments, expected_text',
     [(('--remove', 'k1'), 'only key'), (('--remove', 'k9'), 'no key k9')],
 )
-def test_the_command_leaves_a_usable_file(path, arguments, says):
-    with pytest.raises(errors.ConfigurationInvalid, match=says):
+def test_the_command_leaves_a_usable_file(path, arguments, expected_text):
+    with pytest.raises(errors.ConfigurationInvalid, match=expected_text):
         rotate(path, *arguments)
     assert path.read_text() == text('k1')
 
@@ -294,7 +294,7 @@ def test_command_explains_an_unusable_file(path):
 
 
 @pytest.mark.parametrize(
-    'standing, says',
+    'standing, expected_text',
     [
         ({'accepted': ['k1']}, 'Nothing'),
         ({'accepted': ['k2', 'k1']}, '--remove k1'),
@@ -315,8 +315,8 @@ def test_command_explains_an_unusable_file(path):
         ({'accepted': [], 'error': 'no file'}, 'no file'),
     ],
 )
-def test_p9_at_a_site_the_command_says_the_next_step(
-    monkeypatch, standing, says
+def test_p9_at_a_site_the_command_shows_the_next_step(
+    monkeypatch, standing, expected_text
 ):
     complete = {'error': None, 'mismatches': {}, **standing}
 
@@ -327,4 +327,4 @@ def test_p9_at_a_site_the_command_says_the_next_step(
     monkeypatch.setattr(command.local, 'local_agent', lambda conf: Agent())
     shown = parse_output(run(command.KeysRotate, '-f', 'json'))
     assert shown['accepted'] == complete['accepted']
-    assert re.search(says, shown['next_step']), shown
+    assert re.search(expected_text, shown['next_step']), shown

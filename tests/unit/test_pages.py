@@ -70,7 +70,7 @@ def test_p4_paged_fetch_is_complete_and_resumes_after_failures(
     assert link.cuts > 3
     # Each interruption resends at most one page. Records that two sites wrote
     # may be sent twice.
-    assert link.came - link.again <= 2 * len(all_keys)
+    assert link.received - link.again <= 2 * len(all_keys)
     assert link.again <= link.cuts * (BATCH + 1)
     assert digest_of(new) == digest_of(stores[0])
     assert (result.merged, result.dropped, result.lacking) == (0, 0, [])
@@ -122,12 +122,12 @@ class FlakyLink(Marked):
                 self.cuts += 1
                 here = frames[: self.rng.randrange(len(frames) + 1)]
                 self.again += len(frames)
-                yield itertools.chain(here, cut_off())
+                yield itertools.chain(here, interrupt())
                 raise AssertionError('it was taken to its end')
             yield frames
 
 
-def cut_off():
+def interrupt():
     """An iterator that raises a link failure at its first step."""
     raise errors.Unreachable('cut off')
     yield

@@ -30,7 +30,7 @@ class Pins:
     """A fake IPFS node whose behaviour the test controls."""
 
     def __init__(self):
-        self.kept, self.room, self.gives = [], SIZE, 33 << 20
+        self.kept, self.free_space, self.gives = [], SIZE, 33 << 20
         self.lost = []
 
     def all(self):
@@ -40,12 +40,12 @@ class Pins:
         return []
 
     def check_space(self, size):
-        if size > self.room:
+        if size > self.free_space:
             raise errors.StoreFull('it takes 40.0 MiB')
 
-    def pin(self, ref, stopped=None, came=None):
+    def pin(self, ref, stopped=None, progress=None):
         for count in range(0, self.gives + 1, 1 << 20):
-            came(count)
+            progress(count)
         if self.gives < SIZE:
             raise errors.ChunkMissing('nothing came for 30 s')
         self.kept.append(ref)
@@ -128,7 +128,7 @@ def test_p9_progress_is_reported_in_bytes_until_complete(site, simulation):
 )
 def test_p8_file_that_does_not_fit_is_not_fetched(site, simulation, change):
     records, node, backend = site
-    node.room = 0
+    node.free_space = 0
     simulation.run(3)
     assert reported_progress(records).state is ReplicaState.DOES_NOT_FIT
     assert reported_progress(records).present_bytes == 0

@@ -36,7 +36,7 @@ def test_each_site_has_its_own_limit():
 
 
 @pytest.mark.parametrize(
-    'entries, said',
+    'entries, expected_text',
     [
         (['fast'], "'fast' is not a valid bandwidth limit"),
         ([''], 'is not a valid bandwidth limit'),
@@ -49,8 +49,8 @@ def test_each_site_has_its_own_limit():
         (['06:00-24:30 10M'], 'is empty or ends after 24:00'),
     ],
 )
-def test_invalid_limit_is_rejected(entries, said):
-    with pytest.raises(ValueError, match=said):
+def test_invalid_limit_is_rejected(entries, expected_text):
+    with pytest.raises(ValueError, match=expected_text):
         rates.parse(entries)
-    with pytest.raises(ValueError, match='paris: .*' + said):
+    with pytest.raises(ValueError, match='paris: .*' + expected_text):
         rates.parse_by_site([f'paris {entry}' for entry in entries])

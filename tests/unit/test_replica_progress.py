@@ -88,9 +88,9 @@ held = st.builds(
     st.none() | held,
 )
 def test_p9_any_report_gives_a_valid_state_and_consistent_numbers(
-    size, decision, ready, holding
+    size, decision, ready, report
 ):
-    result = progress.compute_progress(size, decision, ready, holding, 5)
+    result = progress.compute_progress(size, decision, ready, report, 5)
     assert isinstance(result.state, ReplicaState)
     assert (result.percent == 100) == (result.state is ReplicaState.COMPLETE)
     assert 0 <= result.percent <= 100

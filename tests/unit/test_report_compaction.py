@@ -49,9 +49,9 @@ class Node:
         self.telling = ReplicaReporter(SystemClock(), self.log, NODE)
         self.gatherer = ReportCompactor(SystemClock(), self.log, NODE)
         self.cursor = {}
-        self.says('paris')
+        self.publish_site('paris')
 
-    def says(self, site, **fields):
+    def publish_site(self, site, **fields):
         self.log.update('site', site, lambda present: {'site': fields})
 
     def follow(self):
@@ -245,7 +245,7 @@ def forget(store, monkeypatch):
     gc.collect_tombstones(store, ['paris'], gc.TombstoneStats())
 
 
-def test_many_images_that_come_and_go_leave_few_pages(node, monkeypatch):
+def test_many_short_lived_images_leave_few_pages(node, monkeypatch):
     monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 4)
     monkeypatch.setattr(report_compaction, 'MERGE_THRESHOLD', 3)
     for number in range(60):

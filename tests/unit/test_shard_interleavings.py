@@ -89,10 +89,10 @@ class Records:
 
     def __init__(self, record_stores):
         self._logs = record_stores
-        self.heard = 0
+        self.current = 0
 
     def __getattr__(self, name):
-        return getattr(self._logs[self.heard], name)
+        return getattr(self._logs[self.current], name)
 
 
 class Node:
@@ -103,7 +103,7 @@ class Node:
         self.log = Records(record_stores)
         self.store = Store(chunks)
         self.world = world
-        self.heard = []
+        self.responses = []
         runtime = InlineRuntime()
         self.leases = leases.LeaseManager(runtime, site, self.log, self.store)
         self.evictor = Evictor(
@@ -132,19 +132,19 @@ class Node:
         step()
         self.evictor.finish_trims(trimmed)
 
-    def hear(self):
+    def receive_reports(self):
         """Receive the later decision and fetch the shard that it assigns."""
-        self.log.heard = 1
+        self.log.current = 1
         step()
-        shard_set = decisions.read_shard_set(self.log, self.world.bits)
+        shard_set = decisions.read_shard_set(self.log, self.world.image_info)
         shard = Shard(self.site, shard_set.sites, shard_set.chunk_replicas)
         if self.site not in shard_set.sites:
             return
         for node in self.world.nodes.values():
             self.store.chunks |= set(filter(shard.has, node.store.chunks))
 
-    def hear_and_evict(self):
-        self.hear()
+    def receive_and_evict(self):
+        self.receive_reports()
         with contextlib.suppress(errors.ImageDataUnavailable):
             self.evictor.evict(
                 EvictionCandidate(EvictionKind.CACHED, IMAGE, MANIFEST)
@@ -161,7 +161,7 @@ class Link:
     def call(self, route, request):
         step()
         response = self._far.leases.grant(request)
-        self._near.heard.append(response.results[0] is True)
+        self._near.responses.append(response.results[0] is True)
         step()  # the response is in flight
         return response
 
@@ -171,7 +171,7 @@ class World:
 
     def __init__(self, record_stores, chunks_by_site, least):
         self._least = least
-        self.bits = read_image_info(record_stores[0].get('image', IMAGE))
+        self.image_info = read_image_info(record_stores[0].get('image', IMAGE))
         self.nodes = {}
         for site, chunks in chunks_by_site.items():
             self.nodes[site] = Node(site, record_stores, chunks, self)
@@ -187,11 +187,11 @@ class World:
         return tuple(
             (
                 frozenset(node.store.chunks),
-                node.log.heard,
+                node.log.current,
                 len(node.leases._evictions),
                 frozenset(node.leases.scheduled_trims().items()),
                 len(node.leases._verified),
-                *node.heard,
+                *node.responses,
             )
             for node in self.nodes.values()
         )
@@ -252,9 +252,9 @@ def test_p8_nothing_is_lost_while_the_decision_changes():
         nodes = (world := World(record_stores, chunks_by_site, 1)).nodes
         return world, [
             nodes['paris'].free,
-            nodes['paris'].hear,  # possibly while it frees chunks
-            nodes['nantes'].hear,
-            nodes['rennes'].hear_and_evict,
+            nodes['paris'].receive_reports,  # possibly while it frees chunks
+            nodes['nantes'].receive_reports,
+            nodes['rennes'].receive_and_evict,
         ]
 
     assert any(

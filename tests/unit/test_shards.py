@@ -82,14 +82,14 @@ def test_p8_draining_site_waits_for_leases_on_all_shards():
     cluster = world(TWO, ('rennes', 'nantes'))
     paris, rennes, nantes = cluster.nodes.values()
     for node in cluster.nodes.values():
-        node.log.heard = 1
-    nantes.hear()
+        node.log.current = 1
+    nantes.receive_reports()
     reports = [
         Replica(IMAGE, site, f'{site}/{site}', '', 1, 3, shard_layout='old')
         for site in ('rennes', 'nantes')
     ]
     handoff = ImageHandoff(None, 'paris', paris.log, None, {}, None)
-    needs = handoff.hand_off(cluster.bits, reports, {'rennes', 'nantes'})
+    needs = handoff.hand_off(cluster.image_info, reports, {'rennes', 'nantes'})
     held = leases.DrainLeases(
         leases.LeaseClient(InlineRuntime(), 'paris'), 'paris'
     )
@@ -98,7 +98,7 @@ def test_p8_draining_site_waits_for_leases_on_all_shards():
         for link in paris.lease_grantors(IMAGE, MANIFEST)
     }
     assert 'site rennes did not grant' in held.acquire(needs, peers)[IMAGE]
-    rennes.hear()
+    rennes.receive_reports()
     assert held.acquire(needs, peers) == {}
     paris.store.chunks.clear()
     cluster.check()
@@ -139,7 +139,7 @@ def test_p8_nothing_is_freed_while_chunks_are_under_replicated(
 def test_shard_set_with_an_impossible_replica_count_is_ignored(each):
     cluster = world(TWO)
     (records, *_) = orders.decided(each, TWO)
-    assert decisions.read_shard_set(records, cluster.bits) is None
+    assert decisions.read_shard_set(records, cluster.image_info) is None
 
 
 @pytest.mark.parametrize('each', ['2', -1, [1]])

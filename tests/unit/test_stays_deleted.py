@@ -23,13 +23,13 @@ from tests.support.deletions import (
     SITES,
     URL,
     SyncedStores,
-    _delete_image_held,
-    _holding,
+    _delete_image_with_replica,
     _image,
+    _image_with_replica,
     _namespace,
     _resource_type,
     _task,
-    hold,
+    report_replica,
 )
 from tests.support.markers import ID
 from tests.support.stored_records import markers_of
@@ -60,7 +60,7 @@ def test_p4_purged_record_stays_deleted_after_a_restore(sites, what, name):
     sites.meet()
     assert not sites.live(kind)
     sites.forget()
-    sites.put_back(name, backup)
+    sites.restore_backup(name, backup)
     sites.compare()
     assert not sites.live(kind)
     sites.forget()
@@ -138,7 +138,7 @@ def test_p4_deleted_part_stays_deleted_after_a_restore(sites, part):
     assert shows(sites.api('rennes'))
     delete(sites.api('paris'))
     sites.forget()
-    sites.put_back('rennes', backup)
+    sites.restore_backup('rennes', backup)
     sites.compare()
     sites.check_equal()
     for name in SITES:
@@ -147,13 +147,13 @@ def test_p4_deleted_part_stays_deleted_after_a_restore(sites, part):
 
 def test_report_of_an_evicted_replica_is_deleted_with_its_image(sites):
     """The replica report of a live image may be written again."""
-    _holding(sites.api('paris'))
-    hold(sites['paris'], 0)
+    _image_with_replica(sites.api('paris'))
+    report_replica(sites['paris'], 0)
     sites.forget()
-    hold(sites['paris'], 3)
+    report_replica(sites['paris'], 3)
     sites.meet()
     assert sites.live('holding')
-    _delete_image_held(sites.api('paris'))
+    _delete_image_with_replica(sites.api('paris'))
     sites.forget()
     sites.forget()
     sites.compare()
@@ -217,7 +217,7 @@ def test_p4_task_marker_expires_with_the_task(sites, monkeypatch):
     assert list(markers_of(sites['paris'])) == []
     assert sites.forget() == 2
     sites.check_equal()
-    sites.put_back('rennes', backup)
+    sites.restore_backup('rennes', backup)
     sites.compare()
     assert not sites.live('task')
     sites.forget()

@@ -360,7 +360,7 @@ def test_p2_inconsistent_manifests_are_rejected(store, rng):
         get(store, crafted(store, outer, inner, segment, chunk))
 
 
-def test_p2_a_chunk_longer_than_its_manifest_says_is_refused(store):
+def test_p2_a_chunk_longer_than_its_manifest_entry_is_refused(store):
     big = bytes(range(256)) * 400
     builder = ManifestBuilder()
     parts = [*builder.add(Extent(1000, name_of(big))), *builder.finish()]

@@ -32,7 +32,7 @@ from tests.support.packs import (
 store = chunks.store  # a fixture
 
 
-def put_apart(store, data, *arguments):
+def put_in_own_pack(store, data, *arguments):
     """Store an image in a pack of its own."""
     store.open_packs.close()
     return put(store, data, *arguments)
@@ -175,7 +175,7 @@ def test_p8_a_damaged_header_keeps_compaction_from_losing_a_chunk(store, rng):
     flip(path, entry.offset - packs.HEADER_BYTES + 10)
     assert any('damaged entry header' in text for _, text in problems(store))
     extra = [
-        put_apart(store, rng.randbytes(500), OTHER, f'{n:016d}')
+        put_in_own_pack(store, rng.randbytes(500), OTHER, f'{n:016d}')
         for n in range(8)
     ]
     store.collect()

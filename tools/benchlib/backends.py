@@ -13,7 +13,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from geolab import apart, layout, mariadb
+from geolab import isolation, layout, mariadb
 
 from benchlib import Unavailable
 
@@ -57,7 +57,7 @@ def until(condition, seconds, what):
         time.sleep(0.05)
 
 
-def listens(port):
+def is_listening(port):
     try:
         socket.create_connection(('127.0.0.1', port), 1).close()
         return True
@@ -97,7 +97,7 @@ class Backend:
                     cwd=self.directory,
                     user=user,
                     group=user,
-                    env=env or apart.environment(),
+                    env=env or isolation.environment(),
                     start_new_session=True,
                 )
             )
@@ -153,7 +153,7 @@ config_file = {etc}/glance-api-paste.ini
                 *('-c', str(etc / 'gunicorn.py'), '-b', address),
                 'glance.wsgi.api:application',
             ],
-            {**apart.environment(etc), 'OS_GLANCE_CONFIG_DIR': str(etc)},
+            {**isolation.environment(etc), 'OS_GLANCE_CONFIG_DIR': str(etc)},
             log=self._api_log,
         )
 
@@ -207,7 +207,7 @@ class GeoRedis(GeoSQLite):
                 str(self.directory),
             ]
         )
-        until(lambda: listens(self.port), 10, 'redis-server')
+        until(lambda: is_listening(self.port), 10, 'redis-server')
         self.url = f'redis://127.0.0.1:{self.port}'
 
 
@@ -226,7 +226,7 @@ class GeoRiak(GeoSQLite):
         root = Path(__file__).resolve().parents[2]
         self.spawn(
             [sys.executable, '-m', 'tests.riak'],
-            {**apart.environment(), 'PYTHONPATH': str(root)},
+            {**isolation.environment(), 'PYTHONPATH': str(root)},
         )
         log = self.directory / 'log'
         until(lambda: log.read_text().endswith('\n'), 30, 'the Riak simulator')
@@ -268,7 +268,7 @@ class PostgreSQL(Backend):
             ],
             user=user,
         )
-        until(lambda: listens(self.port), 20, 'postgres')
+        until(lambda: is_listening(self.port), 20, 'postgres')
         self.url = (
             f'postgresql+psycopg2://glance@127.0.0.1:{self.port}/postgres'
         )
@@ -283,7 +283,7 @@ class MariaDB(Backend):
         )
         mariadb.install(self.directory, password)
         self.spawn(mariadb.command(self.directory, node))
-        until(lambda: listens(node.port), 60, 'mariadbd')
+        until(lambda: is_listening(node.port), 60, 'mariadbd')
         self.url = (
             f'mysql+pymysql://glance:{password}@127.0.0.1:{node.port}/glance'
         )

@@ -162,16 +162,16 @@ def _inspect(path):
 
 def _replay(base, reads):
     """Read as the guest did; return a checksum of the data."""
-    checksum, owed = 0, 0.0
+    checksum, sleep_debt = 0, 0.0
     with open(base, 'rb', 0) as disk:
         for offset, length in reads:
             data = os.pread(disk.fileno(), length, offset)
             paused_at = time.monotonic()
             checksum = zlib.crc32(data, checksum)
             # Each sleep is a little too long, so the next one is shortened.
-            owed += _GUEST_SECONDS / len(reads)
-            time.sleep(max(owed, 0))
-            owed -= time.monotonic() - paused_at
+            sleep_debt += _GUEST_SECONDS / len(reads)
+            time.sleep(max(sleep_debt, 0))
+            sleep_debt -= time.monotonic() - paused_at
     return checksum
 
 

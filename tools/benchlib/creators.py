@@ -43,7 +43,7 @@ def _create(kind, url, barrier, seconds, results):
     results.put(latencies)
 
 
-def at_once(kind, url, processes, seconds):
+def run_concurrently(kind, url, processes, seconds):
     """Run concurrent creators; return each process's latencies in ms."""
     barrier, results = _FORK.Barrier(processes), _FORK.SimpleQueue()
     started = [
@@ -69,7 +69,10 @@ def main(kind, url):
         import glance.db.sqlalchemy.api  # noqa: F401
     print('ready', flush=True)
     for line in sys.stdin:
-        print(json.dumps(at_once(kind, url, *json.loads(line))), flush=True)
+        print(
+            json.dumps(run_concurrently(kind, url, *json.loads(line))),
+            flush=True,
+        )
 
 
 if __name__ == '__main__':

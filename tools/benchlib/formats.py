@@ -38,11 +38,11 @@ Upload an image and its updated version to one site as raw, qcow2 and
 compressed qcow2. Download both through the glance-api of a second site.
 The parts are:
 
-  local   downloads and disk usage at the origin, beside Glance's file store
-  first   the first download, beside one from the file store over the same link
+  local   downloads and disk usage at the origin, against Glance's file store
+  first   the first download, against one from the file store on the same link
   update  the update, after the origin has encoded it
   cold    the update, while the origin is encoding it
-  range   a range read of 64 KiB beside the first download
+  range   a range read of 64 KiB during the first download
 
 Needs root, curl and qemu-img. Example, with your own raw images:
 

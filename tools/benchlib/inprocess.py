@@ -23,7 +23,7 @@ from glance_geo.replication.sync.digest_cache import DigestCache
 
 
 class _NoSync:
-    """A ``SyncListener`` for a site that never pulls by itself."""
+    """A ``SyncListener`` for a site that pulls only on request."""
 
     def on_notification(self, site: str, news: Context | None) -> None:
         pass

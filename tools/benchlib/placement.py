@@ -141,14 +141,11 @@ class _Trial:
     ):
         self._network, self._rtt = network, network.rtt
         self._copies = copies
-        self._chance = random.Random(f'{network.name} {seed}')
+        self._rng = random.Random(f'{network.name} {seed}')
         self._all = range(len(network.rtt))
         self._names = {f'{site:03}': site for site in self._all}
         self._sizes = sorted(
-            (
-                self._chance.randrange(_GIB // 4, 8 * _GIB)
-                for _ in range(_IMAGES)
-            ),
+            (self._rng.randrange(_GIB // 4, 8 * _GIB) for _ in range(_IMAGES)),
             reverse=True,
         )
         mean_capacity = sum(self._sizes) * copies / len(self._all) / filled
@@ -157,20 +154,18 @@ class _Trial:
             for number, size in enumerate(self._sizes)
         ]
         # With few sites, one image is large relative to a site's capacity.
-        self._room = [
-            int(
-                max(self._sizes)
-                + mean_capacity * self._chance.uniform(0.5, 1.5)
-            )
+        self._free_space = [
+            int(max(self._sizes) + mean_capacity * self._rng.uniform(0.5, 1.5))
             for _ in self._all
         ]
 
     def row(self) -> dict[str, Any]:
         ours = self._worst(self._planned())
         random_sites = statistics.fmean(
-            self._worst(self._placed(self._drawn)) for _ in range(_DRAWS)
+            self._worst(self._placed(self._random_placement))
+            for _ in range(_DRAWS)
         )
-        single = self._far(self._plan_one())
+        single = self._worst_rtt(self._plan_one())
         return {
             'network': self._network.name,
             'sites': len(self._all),
@@ -179,7 +174,7 @@ class _Trial:
             'worst_vs_best_fit': ours / self._worst(self._placed(self._fit)),
             'one_vs_random': single
             / statistics.fmean(
-                self._far(self._chance.sample(self._all, self._copies))
+                self._worst_rtt(self._rng.sample(self._all, self._copies))
                 for _ in range(50)
             ),
             'worst_vs_optimum': single / self._optimum()
@@ -188,16 +183,19 @@ class _Trial:
             **self._changes(),
         }
 
-    def _far(self, places: Places) -> float:
+    def _worst_rtt(self, places: Places) -> float:
         """Return the RTT in ms from the worst-placed site to a replica."""
         return max(map(min, *(self._rtt[site] for site in places)))
 
     def _worst(self, plans: list[Places]) -> float:
-        return max(map(self._far, plans))
+        return max(map(self._worst_rtt, plans))
 
     def _optimum(self) -> float:
         return min(
-            map(self._far, itertools.combinations(self._all, self._copies))
+            map(
+                self._worst_rtt,
+                itertools.combinations(self._all, self._copies),
+            )
         )
 
     # -- baselines --------------------------------------------------------
@@ -205,7 +203,7 @@ class _Trial:
         self, strategy: Callable[[list[int], list[int]], Places]
     ) -> list[Places]:
         """Place all images with a strategy, the largest first."""
-        free_space, plans = self._room.copy(), []
+        free_space, plans = self._free_space.copy(), []
         for size in self._sizes:
             places = strategy(
                 [n for n in self._all if free_space[n] >= size], free_space
@@ -215,8 +213,10 @@ class _Trial:
             plans.append(places)
         return plans
 
-    def _drawn(self, fitting: list[int], free_space: list[int]) -> Places:
-        return self._chance.sample(fitting, self._copies)
+    def _random_placement(
+        self, fitting: list[int], free_space: list[int]
+    ) -> Places:
+        return self._rng.sample(fitting, self._copies)
 
     def _fit(self, fitting: list[int], free_space: list[int]) -> Places:
         return sorted(fitting, key=lambda site: -free_space[site])[
@@ -236,7 +236,7 @@ class _Trial:
             taken.update(dict.fromkeys(sites, image.size))
         return Planner(
             [
-                PlannerSite(name, free=self._room[site] - taken[name])
+                PlannerSite(name, free=self._free_space[site] - taken[name])
                 for name, site in self._names.items()
                 if name != without
             ],
@@ -264,7 +264,7 @@ class _Trial:
         lost = gone = back = 0
         count = min(_CHANGES, max(1, _CHANGED // len(self._all)))
         some = sorted({name for _, sites in placements for name in sites})
-        for name in self._chance.sample(some, min(count, len(some))):
+        for name in self._rng.sample(some, min(count, len(some))):
             lost += sum(name in sites for _, sites in placements)
             placements, moved = _replan(
                 self._planner(placements, name), placements

@@ -12,14 +12,14 @@ from benchlib import storeinputs
 _UPDATED = 2
 # An updated file has a few changed bytes in every _APART bytes, so each chunk
 # is new but similar to an old one.
-_APART = 200
+_CHANGE_INTERVAL = 200
 
 
 def _newer(data: bytes, source: random.Random) -> bytes:
     """Return a newer version of a file."""
     changed = bytearray(data)
-    for place in range(0, len(data) - _APART, _APART):
-        at = place + source.randrange(_APART - 8)
+    for place in range(0, len(data) - _CHANGE_INTERVAL, _CHANGE_INTERVAL):
+        at = place + source.randrange(_CHANGE_INTERVAL - 8)
         changed[at : at + 8] = source.randbytes(8)
     return bytes(changed)
 
@@ -32,7 +32,7 @@ def generated(work: Path, mib: int) -> dict[str, Path]:
     :raises Unavailable: e2fsprogs is not installed
     """
     # With a few large files, an update would change everything or nothing.
-    files = storeinputs.own_files(mib << 20, mib << 17)
+    files = storeinputs.system_files(mib << 20, mib << 17)
     source = random.Random(1)
     images = {name: work / f'{name}.raw' for name in ('first', 'updated')}
     for name, image in images.items():

@@ -97,7 +97,7 @@ def debian(directory, work, seed):
     return Inputs(web, web, updated, dense, paths[-1], paths)
 
 
-def own_files(most, largest=1 << 40):
+def system_files(most, largest=1 << 40):
     """Return system files of this machine with up to ``most`` bytes in total.
 
     :param largest: maximum size of one file, in bytes
@@ -143,7 +143,7 @@ def local(work, mib, seed):
     """
     tree, raw = work / 'tree', work / 'local.raw'
     tree.mkdir()
-    for path in own_files(mib << 20):
+    for path in system_files(mib << 20):
         target = tree / path.relative_to('/')
         target.parent.mkdir(parents=True, exist_ok=True)
         shutil.copyfile(path, target)

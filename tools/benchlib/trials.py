@@ -247,12 +247,12 @@ class StockTrials(Trials):
     def _serve(self, port: int, *command: str) -> None:
         """Start a server at the core; it stops with the lab."""
 
-        def listens() -> bool:
+        def is_listening() -> bool:
             with socket.socket() as probe:
                 return not probe.connect_ex((self._host, port))
 
         self._lab.spawn(ORIGIN, f'server-{port}', command)
-        self._lab.wait(ORIGIN, f'server-{port}', listens)
+        self._lab.wait(ORIGIN, f'server-{port}', is_listening)
 
     def _publish(self, project: Project, path: Path, system: str) -> str:
         image = project.upload(path, 'file')

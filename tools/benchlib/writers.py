@@ -65,7 +65,7 @@ class _Creators(Helper):
         )
         self.wait()
 
-    def at_once(self, processes, seconds):
+    def run_concurrently(self, processes, seconds):
         """Return each process's latencies in ms."""
         return self.ask([processes, seconds])
 
@@ -120,7 +120,10 @@ def run(counts, seconds, rounds, progress):
                 progress(f'round {number + 1} of {rounds}, {count} processes')
                 for backend in running[turn:] + running[:turn]:
                     collected[str(count)][backend.name].add(
-                        creators[backend.name].at_once(count, seconds), seconds
+                        creators[backend.name].run_concurrently(
+                            count, seconds
+                        ),
+                        seconds,
                     )
         for creator in creators.values():
             creator.stop()

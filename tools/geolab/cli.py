@@ -176,7 +176,7 @@ def _parser():
             'run a command like exec, with its output on standard error, and '
             'print its duration, the link traffic and the CPU load of this '
             f'machine as JSON. Above {BUSY:.0%}% CPU load, the measurement is '
-            'invalid and the JSON field "void" is true',
+            'invalid and the JSON field "invalid" is true',
         ),
     ):
         subparser = add(name, text)

@@ -92,7 +92,7 @@ def password_of(lab):
     return hashlib.sha256(b'database' + key).hexdigest()[:32]
 
 
-def _centre(sites):
+def _central_site(sites):
     """Return the name and the address of the site with a central database."""
     name = list(sites)[-1]
     return name, urlsplit(sites[name]['endpoint']).hostname
@@ -104,7 +104,7 @@ def url(lab, metadata, name, sites):
         return cockroach.url(name, cockroach.nodes(sites))
     if metadata in galera.NODES_PER_SITE:
         return galera.url(metadata, sites[name], password_of(lab))
-    centre = f'{_centre(sites)[1]}:{_PORT}'
+    centre = f'{_central_site(sites)[1]}:{_PORT}'
     if metadata.startswith(BY_ADDRESS):
         external_url = metadata.removeprefix(BY_ADDRESS)
         return external_url.replace(_external_address(metadata), centre)
@@ -122,7 +122,7 @@ def start(lab, metadata, sites, here):
     :param sites: the ``sites`` of the lab's plan
     :param here: the names of the sites that run on this machine
     """
-    centre, host = _centre(sites)
+    centre, host = _central_site(sites)
     for name in here:
         start_at_site(lab, metadata, name)
     if metadata == 'cockroachdb':
@@ -214,11 +214,11 @@ def _start_central(lab, metadata, name, host):
         )
     lab.spawn(name, ROLE, argv)
 
-    def listens():
+    def is_listening():
         with socket.socket() as probe:
             return not probe.connect_ex((host, _PORT))
 
-    lab.wait(name, ROLE, listens)
+    lab.wait(name, ROLE, is_listening)
 
 
 def _start_cockroach(lab, sites):

@@ -24,7 +24,7 @@ def binary():
     )
 
 
-def needed():
+def require_binary():
     """Return the path of Kubo's program.
 
     :raises LabError: Kubo is not installed
@@ -69,7 +69,7 @@ def init(command, directory, site, first, peers=()):
         '--announce',
         'none',
         '--ipfs',
-        needed(),
+        require_binary(),
         '--auth-file',
         str(directory / 'etc' / 'keys' / 'ipfs.auth'),
         *(word for peer in peers for word in ('--peer', peer)),
@@ -84,14 +84,14 @@ def init(command, directory, site, first, peers=()):
 
 def daemon(directory):
     """Return (argv, environment) of a site's node."""
-    return [needed(), 'daemon', '--enable-gc'], {
+    return [require_binary(), 'daemon', '--enable-gc'], {
         'IPFS_PATH': str(directory / 'ipfs'),
         'LIBP2P_FORCE_PNET': '1',
         'IPFS_TELEMETRY': 'off',
     }
 
 
-def answers(api):
+def responds(api):
     """Return whether the RPC API at a multiaddr responds (200 or 403)."""
     _, _, host, _, port = api.split('/')
     try:

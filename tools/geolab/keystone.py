@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 import requests
 from cryptography.fernet import Fernet
 
-from geolab import accounts, apart, planning, processes
+from geolab import accounts, isolation, planning, processes
 from geolab.processes import LabError
 
 ROLE = 'keystone'
@@ -222,7 +222,7 @@ def command(lab, name):
         # them.
         [sys.executable, '-m', 'gunicorn'],
         {
-            **apart.environment(directory),
+            **isolation.environment(directory),
             'GUNICORN_CMD_ARGS': f'--config "{directory}/gunicorn.conf.py"',
             'OS_KEYSTONE_CONFIG_DIR': str(directory),
             'PYTHONWARNINGS': 'ignore',
@@ -237,7 +237,7 @@ def _request(method, url, **options):
         return session.request(method, url, **options)
 
 
-def answers(site):
+def responds(site):
     """Return whether a site's Keystone is up."""
     try:
         return _request('GET', site[ROLE]['public'], timeout=5).ok

@@ -11,11 +11,11 @@ from pathlib import Path
 
 from geolab import (
     accounts,
-    apart,
     databases,
     galera,
     gateways,
     ipfs,
+    isolation,
     layout,
     monitoring,
     planning,
@@ -159,7 +159,7 @@ class Lab:
                     has_cache=name in self.image_caches,
                 )
             if status_page:
-                monitoring.switch_on(self.directory, plan['sites'])
+                monitoring.enable(self.directory, plan['sites'])
             self.links.start()
             if keystone:
                 keystones.install(self.directory, plan['sites'])
@@ -182,7 +182,7 @@ class Lab:
                 )
             gateways.check()
         if stores.uses_ipfs:
-            ipfs.needed()
+            ipfs.require_binary()
         if len(set(names)) != len(names):
             raise LabError('--sites: site names must be unique')
         if self._state_file.exists() or processes.running(self.directory):
@@ -237,7 +237,7 @@ class Lab:
             False,
             (),
         )
-        token = self.say(
+        token = self.run_geo(
             by,
             *('site', 'invite', name, '--address', '127.0.0.1'),
             *('--ca-dir', str(self.directory / 'ca'), '-f', 'value'),
@@ -245,10 +245,10 @@ class Lab:
         )
         self._write_sites({name: site}, self.sites)
         databases.start_at_site(self, metadata, name)
-        self.say(name, 'site', 'join', token)
+        self.run_geo(name, 'site', 'join', token)
         self._start_all([(name, 'agent'), (name, 'glance-api')])
 
-    def say(self, site, *arguments):
+    def run_geo(self, site, *arguments):
         """Run a glance-geo command at a site; return its output."""
         result = processes.run(*self.command(site, ['glance-geo', *arguments]))
         if result.returncode:
@@ -263,7 +263,7 @@ class Lab:
                 {
                     **dict(present),
                     **{
-                        name: self._written(name, site)
+                        name: self._site_entry(name, site)
                         for name, site in sites.items()
                     },
                 },
@@ -271,7 +271,7 @@ class Lab:
             )
         )
 
-    def _written(self, name, site):
+    def _site_entry(self, name, site):
         """Return the ``sites.json`` entry of a site."""
         etc = self.directory / name / 'etc'
         return {
@@ -312,7 +312,7 @@ class Lab:
     def environment(self, name):
         """Return the environment of a site's processes."""
         etc = self.directory / name / 'etc'
-        isolated = apart.environment(etc)
+        isolated = isolation.environment(etc)
         if name in self.code:
             isolated['PYTHONPATH'] = (
                 f'{self.code[name]}:{isolated["PYTHONPATH"]}'
@@ -349,7 +349,7 @@ class Lab:
         for (name, role), service in pending.items():
             self.spawn(name, role, service.argv, service.environment)
         for (name, role), service in pending.items():
-            self.wait(name, role, service.answers)
+            self.wait(name, role, service.responds)
 
     def _start_swarm(self, sites):
         """Configure the sites' IPFS nodes as peers, and start them."""
@@ -489,7 +489,7 @@ class Lab:
                 name: {
                     'endpoint': site['endpoint'],
                     'glance-api': 'up'
-                    if services.api_answers(site)
+                    if services.api_responds(site)
                     else 'down',
                     'agent': 'up' if f'{name}/agent' in running else 'down',
                 }
@@ -508,7 +508,7 @@ class Lab:
             raise LabError('--user: needs a lab started with --keystone')
         bin_dir = str(Path(sys.executable).parent)
         environment = {
-            **apart.environment(self.sites[site]['config_dir']),
+            **isolation.environment(self.sites[site]['config_dir']),
             **self.sites[site]['env'],
             **processes.xdg_variables(self.directory),
             **(accounts.environment(user) if user else {}),

@@ -131,9 +131,9 @@ class RelayLinks:
             log,
             {'PYTHONPATH': str(Path(__file__).resolve().parent.parent)},
         )
-        processes.wait_for(self._answers, 'the relay did not start', log=log)
+        processes.wait_for(self._responds, 'the relay did not start', log=log)
 
-    def _answers(self):
+    def _responds(self):
         try:
             self._ask({})
             return True

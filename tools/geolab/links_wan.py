@@ -236,10 +236,10 @@ class WanLinks:
             log,
         )
         processes.wait_for(
-            self._answers, 'the link emulator did not start', log=log
+            self._responds, 'the link emulator did not start', log=log
         )
 
-    def _answers(self):
+    def _responds(self):
         try:
             self.traffic()
             return True

@@ -2,7 +2,7 @@
 """Measure the duration, CPU load and link traffic of an action in a lab.
 
 All sites share one machine. If its CPUs are nearly saturated, the result
-reflects the machine instead of the links, and is marked as invalid (``void``).
+reflects the machine instead of the links, and is marked as invalid.
 """
 
 import contextlib
@@ -40,7 +40,7 @@ class Run:
     bytes: dict[str, int] = dataclasses.field(default_factory=dict)
 
     @property
-    def void(self) -> bool:
+    def is_invalid(self) -> bool:
         return self.cpu > BUSY
 
     def document(self) -> dict:
@@ -48,7 +48,7 @@ class Run:
         return {
             'seconds': round(self.seconds, 3),
             'cpu': round(self.cpu, 2),
-            'void': self.void,
+            'invalid': self.is_invalid,
             'bytes': self.bytes,
         }
 

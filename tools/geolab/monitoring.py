@@ -15,7 +15,7 @@ def add_to_plan(plan):
         site['metrics'] = f'http://{host}:{next(ports)}/metrics'
 
 
-def switch_on(directory, sites):
+def enable(directory, sites):
     """Enable the status page and metrics in each site's configuration."""
     for name, site in sites.items():
         conf = directory / name / 'etc' / 'glance-api.conf'

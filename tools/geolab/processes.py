@@ -17,7 +17,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from geolab import apart
+from geolab import isolation
 
 MARK = 'GLANCE_GEO_LAB'
 ROLE = 'GLANCE_GEO_LAB_ROLE'
@@ -52,7 +52,7 @@ def program(name, code=None):
 def run(command, env=None, stdin=subprocess.DEVNULL):
     """Run a command to completion; return a ``subprocess.CompletedProcess``.
 
-    :param env: the environment; defaults to ``apart.environment()``
+    :param env: the environment; defaults to ``isolation.environment()``
     """
     with (
         tempfile.TemporaryFile() as output,
@@ -63,7 +63,7 @@ def run(command, env=None, stdin=subprocess.DEVNULL):
             stdin=stdin,
             stdout=output,
             stderr=errors,
-            env=env or apart.environment(),
+            env=env or isolation.environment(),
         ).wait()
         texts = []
         for file in (output, errors):
@@ -99,14 +99,14 @@ def start(directory, role, command, log, env=None, netns=None):
     """Start a process in its own session; return it.
 
     :param role: a label that identifies the process, such as ``paris/agent``
-    :param env: the environment; defaults to ``apart.environment()``
+    :param env: the environment; defaults to ``isolation.environment()``
     """
     if netns:
         command = ['ip', 'netns', 'exec', netns, *command]
     # setproctitle (gunicorn uses it) would write over the environment that
     # we recognise processes by.
     environment = {
-        **(env or apart.environment()),
+        **(env or isolation.environment()),
         MARK: str(directory),
         ROLE: role,
         'SPT_NOENV': '1',

@@ -7,7 +7,7 @@ import typing
 from collections.abc import Callable
 from urllib.parse import urlsplit
 
-from geolab import apart, ipfs, keystone
+from geolab import ipfs, isolation, keystone
 from geolab.processes import program
 
 APPLICATION = 'glance.common.wsgi_app:init_app()'
@@ -17,10 +17,10 @@ APPLICATION = 'glance.common.wsgi_app:init_app()'
 class Service(typing.NamedTuple):
     argv: list[str]
     environment: dict[str, str]
-    answers: Callable[[], bool]
+    responds: Callable[[], bool]
 
 
-def api_answers(site):
+def api_responds(site):
     """Return whether the glance-api of a site of ``sites.json`` is up."""
     address = urlsplit(site['endpoint']).netloc
     try:
@@ -42,13 +42,13 @@ def _api(lab, name):
         *('--timeout', '600', '--graceful-timeout', '3'),
         *('--log-level', 'warning', APPLICATION),
     ]
-    return Service(argv, lab.environment(name), lambda: api_answers(site))
+    return Service(argv, lab.environment(name), lambda: api_responds(site))
 
 
 def _agent(lab, name):
     directory = lab.directory / name
 
-    def answers():
+    def responds():
         # The agent binds this socket last, when it already serves its peers.
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
             return not probe.connect_ex(str(directory / 'run/agent.sock.hint'))
@@ -57,22 +57,22 @@ def _agent(lab, name):
         program('glance-geo-agent', lab.code.get(name)),
         *('--config-file', str(directory / 'etc' / 'glance-api.conf')),
     ]
-    return Service(argv, lab.environment(name), answers)
+    return Service(argv, lab.environment(name), responds)
 
 
 def _ipfs(lab, name):
     argv, environment = ipfs.daemon(lab.directory / name)
     return Service(
         argv,
-        {**apart.environment(), **environment},
-        lambda: ipfs.answers(lab.sites[name]['ipfs_api']),
+        {**isolation.environment(), **environment},
+        lambda: ipfs.responds(lab.sites[name]['ipfs_api']),
     )
 
 
 def _keystone(lab, name):
     argv, environment = keystone.command(lab, name)
     return Service(
-        argv, environment, lambda: keystone.answers(lab.sites[name])
+        argv, environment, lambda: keystone.responds(lab.sites[name])
     )
 
 

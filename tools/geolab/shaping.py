@@ -74,7 +74,7 @@ class Counters:
 
 
 @dataclasses.dataclass(slots=True)
-class Carried:
+class InFlight:
     """A packet in flight.
 
     :ivar due: arrival time, in seconds
@@ -120,7 +120,7 @@ class Direction:
             return 0
         return int(math.log(1 - self._random.random()) / math.log(1 - share))
 
-    def send(self, packet: bytes, now: float) -> list[Carried]:
+    def send(self, packet: bytes, now: float) -> list[InFlight]:
         """Send a packet; return the parts that are not dropped or lost."""
         size, count = segments.measure(packet)
         shape = self._shape
@@ -137,7 +137,7 @@ class Direction:
         due = self._last = max(due, self._last)
         if count <= self._next_loss:
             self._next_loss -= count
-            return [Carried(due, packet, size, count)]
+            return [InFlight(due, packet, size, count)]
         lost = []
         while self._next_loss < count:
             lost.append(self._next_loss)
@@ -145,11 +145,11 @@ class Direction:
         self._next_loss -= count
         self.counters.lost += len(lost)
         return [
-            Carried(due, left, *segments.measure(left))
+            InFlight(due, left, *segments.measure(left))
             for left in segments.without(packet, lost)
         ]
 
-    def arrives(self, carried: Carried) -> bool:
+    def arrives(self, carried: InFlight) -> bool:
         """Count a due packet; return whether it is delivered."""
         if self.cut:
             self.counters.lost += carried.count

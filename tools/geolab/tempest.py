@@ -11,8 +11,8 @@ from pathlib import Path
 
 from geolab import (
     accounts,
-    apart,
     environments,
+    isolation,
     keystone,
     layout,
     planning,
@@ -167,7 +167,7 @@ def _passes(lab, site, program, regex, web_port):
             [program, 'run', '--serial', '--config-file', config, '-r', regex],
             cwd=directory,
             env={
-                **apart.environment(),
+                **isolation.environment(),
                 'PYTHON': str(program.with_name('python')),
                 'PYTHONUNBUFFERED': '1',
             },

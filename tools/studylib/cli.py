@@ -73,19 +73,19 @@ def _parser() -> argparse.ArgumentParser:
         help='also measure smaller clouds, and plot their idle traffic to '
         'FILE',
     )
-    trouble = subparsers.add_parser(
-        'trouble',
+    faults = subparsers.add_parser(
+        'faults',
         help='simulate partitions, one-way links, a restored backup, joins, '
         'retirements and node failures during writes; exit with status 1 '
         'unless all sites converge',
     )
-    trouble.add_argument(
+    faults.add_argument(
         '--sites',
         type=int,
         default=20,
         help='number of sites (default: %(default)s)',
     )
-    handlers = {scale: _scale, trouble: _trouble}
+    handlers = {scale: _scale, faults: _faults}
     for subparser, run in handlers.items():
         subparser.add_argument('--seed', type=int, default=1)
         subparser.set_defaults(run=run)
@@ -162,7 +162,7 @@ def _scale(options: argparse.Namespace) -> int:
     return 0
 
 
-def _trouble(options: argparse.Namespace) -> int:
+def _faults(options: argparse.Namespace) -> int:
     from studylib import report, scenarios
 
     if options.sites < 6:

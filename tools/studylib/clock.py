@@ -28,10 +28,10 @@ from glance_geo.replication.runtime import clock as agent_clock
 from glance_geo.replication.runtime.pool import Job, Scheduler, Timer
 from glance_geo.replication.runtime.runtime import Runtime
 
-DRAWN_SECONDS = 24.0
+PEER_SELECTION_SECONDS = 24.0
 """Simulated time at which sites first choose new random gossip peers."""
 # Sites choose gossip peers at multiples of ten minutes.
-_EPOCH = 1_790_000_400.0 - DRAWN_SECONDS
+_EPOCH = 1_790_000_400.0 - PEER_SELECTION_SECONDS
 # Agents treat a monotonic time of 0 as a clock that has just started.
 _UPTIME = 1_000_000.0
 _ROUNDS = 1024
@@ -41,7 +41,7 @@ _POLL_SECONDS = 0.05
 class Process:
     """A simulated agent process, whose tasks are paused or killed together.
 
-    :ivar stands: whether the process is paused
+    :ivar is_paused: whether the process is paused
     :ivar has_ended: whether the process was killed
     :ivar skew: seconds by which the process's wall clock is ahead
     """
@@ -50,30 +50,30 @@ class Process:
         self._clock = clock
         self.skew = 0.0
         self.has_ended = False
-        self._held: list[Callable[[], Any]] = []
-        self.stands = False
+        self._deferred: list[Callable[[], Any]] = []
+        self.is_paused = False
 
-    def does(self, work: Callable[[], Any]) -> bool:
+    def may_run(self, work: Callable[[], Any]) -> bool:
         """Return whether a due task may run now; defer it if paused."""
-        if self.stands:
-            self._held.append(work)
-        return not (self.stands or self.has_ended)
+        if self.is_paused:
+            self._deferred.append(work)
+        return not (self.is_paused or self.has_ended)
 
-    def stall(self) -> None:
+    def pause(self) -> None:
         """Pause the process, as SIGSTOP does."""
-        self.stands = True
+        self.is_paused = True
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Resume the process and its deferred tasks."""
-        self.stands = False
-        held, self._held = self._held, []
-        for work in held:
+        self.is_paused = False
+        deferred, self._deferred = self._deferred, []
+        for work in deferred:
             self._clock.at(0.0, work, self)
 
     def end(self) -> None:
         """Kill the process in the middle of its tasks."""
-        self.stands, self.has_ended = False, True
-        self._held.clear()
+        self.is_paused, self.has_ended = False, True
+        self._deferred.clear()
 
 
 class _Work(greenlet.greenlet):
@@ -95,7 +95,7 @@ class Clock:
         ] = []
         self._order = itertools.count()
         self._main = greenlet.getcurrent()
-        self._chance = random.Random(seed)
+        self._rng = random.Random(seed)
 
     def after(
         self,
@@ -108,12 +108,12 @@ class Clock:
         :param process: the task's process, or None if it cannot be killed
         """
 
-        def begin() -> None:
+        def start_task() -> None:
             task = _Work(work)
             task.process = process
             task.switch()
 
-        self.at(seconds, begin, process)
+        self.at(seconds, start_task, process)
 
     def at(
         self, seconds: float, call: Callable[[], Any], process: Process | None
@@ -125,11 +125,11 @@ class Clock:
 
     def wait(self, seconds: float) -> None:
         """Sleep in simulated time while other tasks run."""
-        me = greenlet.getcurrent()
-        if not isinstance(me, _Work):
+        current = greenlet.getcurrent()
+        if not isinstance(current, _Work):
             self.run(seconds)
             return
-        self.at(seconds, me.switch, me.process)
+        self.at(seconds, current.switch, current.process)
         self._main.switch()
 
     @property
@@ -145,8 +145,8 @@ class Clock:
         :raises TimeoutError: there was no result within ``timeout`` seconds,
             for example because the process is paused or was killed
         """
-        me, result = greenlet.getcurrent(), Future[Any]()
-        waiting = [me] if isinstance(me, _Work) else []
+        current, result = greenlet.getcurrent(), Future[Any]()
+        waiting = [current] if isinstance(current, _Work) else []
 
         def wake() -> None:
             if waiting:
@@ -157,7 +157,7 @@ class Clock:
                 result.set_result(work())
             except (Exception, SystemExit) as error:
                 result.set_exception(error)
-            self.at(0.0, wake, getattr(me, 'process', None))
+            self.at(0.0, wake, getattr(current, 'process', None))
 
         self.after(0.0, run, process)
         if waiting:
@@ -173,12 +173,12 @@ class Clock:
         """Return the wall-clock time as the running task's process sees it."""
         return _EPOCH + self.now + (self.process.skew if self.process else 0)
 
-    def wait_for(self, happens: Callable[[], bool], seconds: float) -> bool:
+    def wait_for(self, condition: Callable[[], bool], seconds: float) -> bool:
         """Wait up to ``seconds`` for a condition; return whether it holds."""
         ends = self.now + seconds
-        while not happens() and self.now < ends:
+        while not condition() and self.now < ends:
             self.wait(min(_POLL_SECONDS, ends - self.now))
-        return happens()
+        return condition()
 
     def run(
         self, seconds: float, until: Callable[[], bool] = lambda: False
@@ -187,7 +187,7 @@ class Clock:
         end = self.now + seconds
         while self._due and self._due[0][0] <= end and not until():
             self.now, _, call, process = heapq.heappop(self._due)
-            if process is None or process.does(call):
+            if process is None or process.may_run(call):
                 call()
         if not until():
             self.now = end
@@ -200,7 +200,7 @@ class Clock:
         return Runtime(
             AgentClock(self),
             SimulatedScheduler(self, process or Process(self)),
-            random.Random(self._chance.getrandbits(64)),
+            random.Random(self._rng.getrandbits(64)),
         )
 
     @contextlib.contextmanager
@@ -231,7 +231,7 @@ class Clock:
             yield
 
     def _uuid(self) -> uuid.UUID:
-        return uuid.UUID(int=self._chance.getrandbits(128), version=4)
+        return uuid.UUID(int=self._rng.getrandbits(128), version=4)
 
 
 def _patch_time(name: str, simulated: Callable[..., Any]) -> Any:

@@ -101,7 +101,7 @@ class Cloud:
         nodes: int = 1,
     ):
         self._nodes = nodes
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
         self.clock = Clock(seed)
         self.intervals = intervals or Intervals()
         self._progress = progress
@@ -110,53 +110,53 @@ class Cloud:
         self.network = Network(
             self.clock,
             {
-                name: (self.chance.random(), self.chance.random())
+                name: (self.rng.random(), self.rng.random())
                 for name in self.names + self.awaited
             },
         )
-        self._ground = BaseLayer()
+        self._base = BaseLayer()
         with self.clock.ticking():
-            origins, vector = self._written(records // count)
+            origins, vector = self._write_common_records(records // count)
             self.sites = {
                 name: self._site(
-                    name, self._engine(self._ground, origins[name])
+                    name, self._new_backend(self._base, origins[name])
                 )
                 for name in self.names
             }
             self._settle(vector)
 
-    def _written(
+    def _write_common_records(
         self, images: int
     ) -> tuple[dict[str, MemoryBackend], Context]:
         """Write each site's share of the common records."""
-        collected = RecordStore(self._ground, 'all')
+        collected = RecordStore(self._base, 'all')
         origins, vector = {}, {}
         for place, name in enumerate(self.names):
             self._progress(
                 f'writing records of site {place} of {len(self.names)}'
             )
-            engine = MemoryBackend()
-            origin = RecordStore(engine, name)
-            _announce(origin, name, self._nodes, self._named(name))
+            backend = MemoryBackend()
+            origin = RecordStore(backend, name)
+            _announce(origin, name, self._nodes, self._listed_peers(name))
             for number in range(place * images, (place + 1) * images):
                 origin.create('image', str(uuid.uuid4()), creation(number))
             for record in origin.replication.newer({}):
                 assert isinstance(record, Record)
                 collected.merge(record)
-            origins[name] = engine
+            origins[name] = backend
             vector[origin.replication.incarnation] = (
                 origin.backend.last_number()
             )
         return origins, vector
 
-    def _engine(
-        self, ground: BaseLayer, origin: MemoryBackend
+    def _new_backend(
+        self, base: BaseLayer, origin: MemoryBackend
     ) -> LayeredBackend:
         if self._nodes == 1:
-            return LayeredBackend(ground, origin)
-        return SharedLayeredBackend(ground, origin, self.clock)
+            return LayeredBackend(base, origin)
+        return SharedLayeredBackend(base, origin, self.clock)
 
-    def _named(self, name: str) -> list[str]:
+    def _listed_peers(self, name: str) -> list[str]:
         """Return the sites that a site vouches for."""
         place = self.names.index(name) + 1 if name in self.names else 0
         return (self.names * 2)[place : place + _NAMED]
@@ -165,23 +165,25 @@ class Cloud:
         """Return the names of all sites except ``name``."""
         return [each for each in self.names + self.awaited if each != name]
 
-    def _site(self, name: str, engine: LayeredBackend) -> Site:
+    def _site(self, name: str, backend: LayeredBackend) -> Site:
         return Site(
             name,
             self._nodes,
-            engine,
+            backend,
             self.network,
             self.clock,
             self.others(name),
-            self._named(name),
+            self._listed_peers(name),
             self.intervals,
         )
 
-    def begin(self, name: str, engine: LayeredBackend | None = None) -> None:
+    def start_site(
+        self, name: str, backend: LayeredBackend | None = None
+    ) -> None:
         """Start a site's agents on a backend, or on an empty one if None."""
-        if engine is None:
-            engine = self._engine(BaseLayer(), MemoryBackend())
-        self.sites[name] = self._site(name, engine)
+        if backend is None:
+            backend = self._new_backend(BaseLayer(), MemoryBackend())
+        self.sites[name] = self._site(name, backend)
         self.sites[name].start()
 
     def _settle(self, vector: Context) -> None:
@@ -209,7 +211,7 @@ class Cloud:
             site.records.replication.advance(vector)
             site.records.local_state.change(ROUND, lambda _: note)
             for node in site.nodes:
-                node.know(vector, completed)
+                node.preload(vector, completed)
 
     def start(self) -> None:
         """Start all agents, at random times within one sync interval."""
@@ -217,5 +219,5 @@ class Cloud:
             for node in site.nodes:
                 node.serve()
             self.clock.after(
-                self.chance.random() * self.intervals.sync, site.start
+                self.rng.random() * self.intervals.sync, site.start
             )

@@ -61,10 +61,10 @@ class LayeredBackend(MemoryBackend):
     :ivar changes: number of modifications so far
     """
 
-    def __init__(self, ground: BaseLayer, origin: MemoryBackend):
+    def __init__(self, base: BaseLayer, origin: MemoryBackend):
         super().__init__()
         self.changes = 0
-        self._ground = ground
+        self._base = base
         self._generation = origin.generation()
         self._number = origin.last_number()
         # Tokens must not collide with those of the base layer.
@@ -80,7 +80,7 @@ class LayeredBackend(MemoryBackend):
         for key in keys:
             entry = self._entries.get(key)
             if entry is None and key not in self._hidden:
-                entry = self._ground.entry(key)
+                entry = self._base.entry(key)
             if entry is not None:
                 entries[key] = entry
         return entries
@@ -94,13 +94,13 @@ class LayeredBackend(MemoryBackend):
         """Called before anything at a key changes."""
         self.changes += 1
         super()._unindex(key)
-        if key not in self._hidden and self._ground.entry(key) is not None:
+        if key not in self._hidden and self._base.entry(key) is not None:
             self._hidden.add(key)
-            for index, term in self._ground.places(key):
+            for index, term in self._base.places(key):
                 self._gone[index].add((term, key))
 
     def _positions(self, range: Range) -> list[Position]:
-        if range.index not in self._indexes and self._ground.ends_before(
+        if range.index not in self._indexes and self._base.ends_before(
             range.index, range.start
         ):
             return []
@@ -109,7 +109,7 @@ class LayeredBackend(MemoryBackend):
         limit = range.limit
         if gone and limit is not None:
             range = dataclasses.replace(range, limit=limit + len(gone))
-        shared = self._ground._positions(range)
+        shared = self._base._positions(range)
         if not own and not gone:
             return shared
         merged = [
@@ -119,18 +119,18 @@ class LayeredBackend(MemoryBackend):
         return merged if limit is None else merged[:limit]
 
     def indexes(self, prefix: str) -> list[str]:
-        shared, own = self._ground.indexes(prefix), super().indexes(prefix)
+        shared, own = self._base.indexes(prefix), super().indexes(prefix)
         return sorted({*shared, *own}) if own else shared
 
     def entries(self) -> Iterator[tuple[str, Entry]]:
         yield from super().entries()
-        for key, entry in self._ground.entries():
+        for key, entry in self._base.entries():
             if key not in self._hidden:
                 yield key, entry
 
     def postings(self) -> Iterator[tuple[str, bytes, str]]:
         yield from super().postings()
-        for index, term, key in self._ground.postings():
+        for index, term, key in self._base.postings():
             if key not in self._hidden:
                 yield index, term, key
 
@@ -146,8 +146,8 @@ class LayeredBackend(MemoryBackend):
         super().renew_generation()
 
     # -- backups ----------------------------------------------------------
-    def copied(self) -> tuple[Any, ...]:
-        """Return a backup for ``put_back``."""
+    def snapshot(self) -> tuple[Any, ...]:
+        """Return a backup for ``restore``."""
         return copy.deepcopy(
             (
                 self._entries,
@@ -159,8 +159,8 @@ class LayeredBackend(MemoryBackend):
             )
         )
 
-    def put_back(self, backup: tuple[Any, ...]) -> None:
-        """Restore a backup from ``copied``."""
+    def restore(self, backup: tuple[Any, ...]) -> None:
+        """Restore a backup from ``snapshot``."""
         self.changes += 1
         (
             self._entries,
@@ -177,8 +177,8 @@ class SharedLayeredBackend(LayeredBackend):
 
     traits = LayeredBackend.traits | {Trait.SHARED}
 
-    def __init__(self, ground: BaseLayer, origin: MemoryBackend, clock: Clock):
-        super().__init__(ground, origin)
+    def __init__(self, base: BaseLayer, origin: MemoryBackend, clock: Clock):
+        super().__init__(base, origin)
         self._clock = clock
 
     def wait(self, number: int, timeout: float) -> int:

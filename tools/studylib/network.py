@@ -81,7 +81,9 @@ class Network:
         self.clock = clock
         self.cuts: set[tuple[str, str]] = set()
         self.servers: dict[str, Server] = {}
-        self.came: Callable[[str, str], None] = lambda site, source: None
+        self.on_response: Callable[[str, str], None] = lambda site, source: (
+            None
+        )
         self._places = places
         self._used: dict[tuple[str, str], float] = {}
         self.forget()
@@ -188,7 +190,9 @@ class SimulatedTransport:
         yield response._replace(pieces=iter(pieces))
         reader = framing.FrameReader(pieces, framing.RECORD_MAXIMUM)
         if route is BLOCK or next(iter(reader), None) is not None:
-            self._network.came(_node_at(self._here)[0], _node_at(host)[0])
+            self._network.on_response(
+                _node_at(self._here)[0], _node_at(host)[0]
+            )
 
     def close(self) -> None:
         pass

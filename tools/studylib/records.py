@@ -22,15 +22,15 @@ _T = TypeVar('_T')
 class SimulatedRecords(RecordStore):
     """A record store that caches queries until its backend changes.
 
-    :ivar came: number of records received from other sites
+    :ivar received: number of records received from other sites
     """
 
     backend: LayeredBackend
 
-    def __init__(self, engine: LayeredBackend, site: str):
+    def __init__(self, backend: LayeredBackend, site: str):
         self._results: dict[str, tuple[int, Any, Any]] = {}
-        self.came = 0
-        super().__init__(engine, site)
+        self.received = 0
+        super().__init__(backend, site)
 
     def cached(self, name: str, arguments: Any, query: Callable[[], _T]) -> _T:
         """Return the result of a query, which runs only after a change."""
@@ -42,7 +42,7 @@ class SimulatedRecords(RecordStore):
         return result  # type: ignore[no-any-return]
 
     def merge(self, incoming: Record) -> bool:
-        self.came += 1
+        self.received += 1
         return super().merge(incoming)
 
     def _create_log(self, fence_dir: str | None) -> ReplicationLog:

@@ -8,7 +8,7 @@ import uuid
 from typing import Any
 
 from glance_geo.replication.sync.peer_sync import Intervals
-from studylib.clock import DRAWN_SECONDS
+from studylib.clock import PEER_SELECTION_SECONDS
 from studylib.cloud import Cloud, Progress, image
 from studylib.network import Traffic
 
@@ -45,9 +45,9 @@ class _PropagationTrace:
         self._began = cloud.clock.now
         self.hops = {writer: 0}
         self.seconds = 0.0
-        cloud.network.came = self._came
+        cloud.network.on_response = self._on_response
 
-    def _came(self, site: str, source: str) -> None:
+    def _on_response(self, site: str, source: str) -> None:
         if site not in self.hops:
             self.hops[site] = self.hops.get(source, 0) + 1
             self.seconds = self._clock.now - self._began
@@ -58,7 +58,7 @@ def spread(cloud: Cloud) -> Spread:
 
     :raises TimeoutError: the change does not reach all sites
     """
-    writer = cloud.chance.choice(sorted(cloud.sites))
+    writer = cloud.rng.choice(sorted(cloud.sites))
     way = _PropagationTrace(cloud, writer)
     cloud.network.forget()
     id = str(uuid.uuid4())
@@ -68,13 +68,13 @@ def spread(cloud: Cloud) -> Spread:
         _LOST_SECONDS, until=lambda: len(way.hops) == len(cloud.sites)
     )
     cloud.clock.run(_SETTLED_SECONDS)
-    lacking = [
+    unreached = [
         name
         for name, site in cloud.sites.items()
         if site.records.get('image', id) is None
     ]
-    if lacking:
-        raise TimeoutError(f'a change never reached {", ".join(lacking)}')
+    if unreached:
+        raise TimeoutError(f'a change never reached {", ".join(unreached)}')
     network = cloud.network
     return Spread(
         max(way.hops.values()),
@@ -87,7 +87,7 @@ def spread(cloud: Cloud) -> Spread:
 
 def _count_received(cloud: Cloud) -> int:
     """Return how many records sites have sent each other."""
-    return sum(site.records.came for site in cloud.sites.values())
+    return sum(site.records.received for site in cloud.sites.values())
 
 
 def _rates(cloud: Cloud, seconds: float) -> dict[str, float]:
@@ -114,7 +114,7 @@ def _idle(cloud: Cloud, progress: Progress) -> dict[str, Any]:
     cloud.clock.run(interval)
     pulls = _rates(cloud, interval)
     progress('choosing new gossip peers')
-    cloud.clock.run(DRAWN_SECONDS - cloud.clock.now)
+    cloud.clock.run(PEER_SELECTION_SECONDS - cloud.clock.now)
     cloud.network.forget()
     # Each site chooses its gossip peers once per interval.
     cloud.clock.run(1.2 * interval)

@@ -43,8 +43,8 @@ class Writers:
         """Write once."""
         cloud = self._cloud
         sites = cloud.sites
-        site = sites[cloud.chance.choice(sorted(sites))]
-        kind = cloud.chance.random()
+        site = sites[cloud.rng.choice(sorted(sites))]
+        kind = cloud.rng.random()
         here = sorted(self.made.keys() - self.deleted)
         try:
             if kind < _NEW or not here:
@@ -52,7 +52,7 @@ class Writers:
                 site.write(id, lambda _: image(self.count))
                 self.made[id] = site.name
             else:
-                self._change(site, cloud.chance.choice(here), kind >= _CHANGED)
+                self._change(site, cloud.rng.choice(here), kind >= _CHANGED)
         except errors.GeoError:
             return  # a stale or retired site rejects writes
         self.count += 1
@@ -79,7 +79,7 @@ class Writers:
         if deletes:
             self.deleted.add(id)
 
-    def go_on(self, seconds: float) -> None:
+    def run_for(self, seconds: float) -> None:
         """Keep writing for ``seconds`` of simulated time."""
         ends = self._cloud.clock.now + seconds
         while self._cloud.clock.now < ends:
@@ -141,13 +141,13 @@ def _all_to_all(cloud: Cloud) -> Iterator[tuple[str, str]]:
 def _cuts(cloud: Cloud, writers: Writers) -> set[str]:
     """Partition the cloud into two halves, and cut some links within each."""
     names = sorted(cloud.sites)
-    half = {*cloud.chance.sample(names, len(names) // 2)}
+    half = {*cloud.rng.sample(names, len(names) // 2)}
     cloud.network.cuts = {
         (one, other)
         for one, other in _all_to_all(cloud)
-        if (one in half) != (other in half) or cloud.chance.random() < 0.2
+        if (one in half) != (other in half) or cloud.rng.random() < 0.2
     }
-    writers.go_on(_FAULT_SECONDS)
+    writers.run_for(_FAULT_SECONDS)
     cloud.network.cuts = set()
     return set()
 
@@ -157,36 +157,36 @@ def _one_way(cloud: Cloud, writers: Writers) -> set[str]:
     cloud.network.cuts = {
         (one, other)
         for one, other in _all_to_all(cloud)
-        if one < other and cloud.chance.random() < 0.5
+        if one < other and cloud.rng.random() < 0.5
     }
-    writers.go_on(_FAULT_SECONDS)
+    writers.run_for(_FAULT_SECONDS)
     cloud.network.cuts = set()
     return set()
 
 
 def _restored(cloud: Cloud, writers: Writers) -> set[str]:
     """Restore one site from a backup while the others write."""
-    name = cloud.chance.choice(sorted(cloud.sites))
+    name = cloud.rng.choice(sorted(cloud.sites))
     backend = cloud.sites[name].records.backend
-    backup = backend.copied()
-    writers.go_on(_FAULT_SECONDS / 2)
+    backup = backend.snapshot()
+    writers.run_for(_FAULT_SECONDS / 2)
     cloud.sites.pop(name).stop()
-    writers.go_on(_FAULT_SECONDS / 4)
-    backend.put_back(backup)
-    cloud.begin(name, backend)
-    writers.go_on(_FAULT_SECONDS / 4)
+    writers.run_for(_FAULT_SECONDS / 4)
+    backend.restore(backup)
+    cloud.start_site(name, backend)
+    writers.run_for(_FAULT_SECONDS / 4)
     return {name}
 
 
 def _join_and_retire(cloud: Cloud, writers: Writers) -> set[str]:
     """Two sites join, and two others are retired."""
-    gone = cloud.chance.sample(sorted(cloud.sites), 2)
+    gone = cloud.rng.sample(sorted(cloud.sites), 2)
     for name in cloud.awaited[:2]:
-        cloud.begin(name)
-        writers.go_on(_FAULT_SECONDS / 4)
+        cloud.start_site(name)
+        writers.run_for(_FAULT_SECONDS / 4)
     for name in gone:
         cloud.sites.pop(name).stop()
-        writers.go_on(_FAULT_SECONDS / 4)
+        writers.run_for(_FAULT_SECONDS / 4)
         by = min(cloud.sites)
         retirement.retire(cloud.sites[by].records, name, by, force=True)
         cloud.sites[by].syncs.written()
@@ -201,26 +201,26 @@ def _nodes(cloud: Cloud, writers: Writers) -> set[str]:
     :raises RuntimeError: a site has two leaders, or a resumed node overwrites
         the record of its successor
     """
-    chosen = cloud.chance.sample(sorted(cloud.sites), len(cloud.sites) // 2)
+    chosen = cloud.rng.sample(sorted(cloud.sites), len(cloud.sites) // 2)
     sites = [cloud.sites[name] for name in chosen]
     first, second = {}, dict[str, Node]()
 
-    def stall(node: Node) -> None:
+    def pause(node: Node) -> None:
         if second.setdefault(node.site, node) is node:
-            node.stall()
+            node.pause()
 
     for place, site in enumerate(sites):
         first[site.name] = site.leader
         for node in site.nodes:
-            node.has_looked = stall
+            node.on_announce = pause
         if place % 2:
-            site.leader.stall()
+            site.leader.pause()
         else:
             site.leader.stop()
-    writers.go_on(_FAULT_SECONDS / 2)
+    writers.run_for(_FAULT_SECONDS / 2)
     third = {site.name: site.leader for site in sites}
     for site in sites:
-        second[site.name].go_on()
+        second[site.name].resume()
     cloud.clock.run(_MOMENT_SECONDS)
     for site in sites:
         record = site.records.get('site', site.name)
@@ -233,24 +233,24 @@ def _nodes(cloud: Cloud, writers: Writers) -> set[str]:
                 f'a paused node of site {site.name} acted as leader after it '
                 'resumed'
             )
-    writers.go_on(_FAULT_SECONDS / 4)
+    writers.run_for(_FAULT_SECONDS / 4)
     for place, site in enumerate(sites):
         if place % 2:
-            first[site.name].go_on()
+            first[site.name].resume()
         else:
             site.replace(first[site.name])
-    writers.go_on(_FAULT_SECONDS / 4)
+    writers.run_for(_FAULT_SECONDS / 4)
     return set()
 
 
 class Scenario(NamedTuple):
     """A fault scenario.
 
-    :ivar happens: runs it; returns the sites that may lose their latest writes
+    :ivar inject: runs it; returns the sites that may lose their latest writes
     :ivar nodes: number of nodes per site
     """
 
-    happens: Callable[[Cloud, Writers], set[str]]
+    inject: Callable[[Cloud, Writers], set[str]]
     nodes: int = 1
 
 
@@ -304,7 +304,7 @@ def run(name: str, sites: int, seed: int, progress: Progress) -> Outcome:
         cloud.clock.run(2 * _INTERVALS.sync)
         writers = Writers(cloud)
         progress(f'{name}: {sites} sites write')
-        troubled = scenario.happens(cloud, writers)
+        affected = scenario.inject(cloud, writers)
         began = cloud.clock.now
         progress(f'{name}: waiting for convergence')
         differing = _wait_until_equal(cloud, _CONVERGENCE_SECONDS)
@@ -312,7 +312,7 @@ def run(name: str, sites: int, seed: int, progress: Progress) -> Outcome:
         lost = [
             id
             for id in writers.made.keys() - writers.deleted
-            if writers.made[id] not in troubled
+            if writers.made[id] not in affected
             and not _is_live(site.records.get('image', id))
         ]
         return Outcome(

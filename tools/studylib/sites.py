@@ -67,11 +67,11 @@ class _NodeRecords(SimulatedRecords):
 
     def __init__(
         self,
-        engine: LayeredBackend,
+        backend: LayeredBackend,
         site: str,
         before_write: Callable[[], None],
     ):
-        super().__init__(engine, site)
+        super().__init__(backend, site)
         self._before_write = before_write
 
     def update(
@@ -94,8 +94,8 @@ class Node:
     :ivar records: the site's record store
     :ivar service: the metadata half of the agent
     :ivar syncs: replication with the other sites
-    :ivar has_looked: called when the node is leader and is about to change the
-        site's record
+    :ivar on_announce: called when the node is leader and is about to change
+        the site's record
     """
 
     def __init__(
@@ -103,7 +103,7 @@ class Node:
         site: str,
         name: NodeName,
         nodes: Mapping[NodeName, Address],
-        engine: LayeredBackend,
+        backend: LayeredBackend,
         network: Network,
         clock: Clock,
         others: Mapping[str, Address],
@@ -111,10 +111,10 @@ class Node:
         intervals: Intervals,
     ):
         self.site, self.name = site, name
-        self.records = _NodeRecords(engine, site, self._before_announcing)
+        self.records = _NodeRecords(backend, site, self._before_announcing)
         self.process = Process(clock)
         self.runtime = clock.runtime(self.process)
-        self.has_looked: Callable[[Node], None] = lambda node: None
+        self.on_announce: Callable[[Node], None] = lambda node: None
         self._clock = clock
         self._network = network
         self._host = nodes[name].host
@@ -168,7 +168,7 @@ class Node:
         )
 
     # -- life cycle -------------------------------------------------------
-    def know(self, vector: Context, agreed: Round) -> None:
+    def preload(self, vector: Context, agreed: Round) -> None:
         """Preload the state that the node would have after hours of running.
 
         This includes all round-trip times, and the version vector and
@@ -208,14 +208,14 @@ class Node:
         if self.records.has_change_feed:
             service.feed.task.start()
 
-    def stall(self) -> None:
+    def pause(self) -> None:
         """Pause the node's server and all its tasks."""
         self._network.servers.pop(self._host, None)
-        self.process.stall()
+        self.process.pause()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Resume a paused node."""
-        self.process.go_on()
+        self.process.resume()
         self.serve()
 
     def stop(self) -> None:
@@ -224,7 +224,7 @@ class Node:
         self.process.end()
 
     @property
-    def runs(self) -> bool:
+    def is_running(self) -> bool:
         return self._host in self._network.servers
 
     @property
@@ -232,8 +232,8 @@ class Node:
         return self.presence.is_leader() and not self.process.has_ended
 
     def _before_announcing(self) -> None:
-        self.has_looked(self)
-        if self.process.stands:
+        self.on_announce(self)
+        if self.process.is_paused:
             self._clock.wait(0.0)
 
 
@@ -248,14 +248,14 @@ class Site:
         self,
         name: str,
         nodes: int,
-        engine: LayeredBackend,
+        backend: LayeredBackend,
         network: Network,
         clock: Clock,
         others: Iterable[str],
         named: Collection[str],
         intervals: Intervals,
     ):
-        self.name, self.engine = name, engine
+        self.name, self.backend = name, backend
         known = nodes_of(name, nodes)
         reached = {
             each: next(iter(nodes_of(each, nodes).values())) for each in others
@@ -264,7 +264,7 @@ class Site:
             name,
             node,
             known,
-            engine,
+            backend,
             network,
             clock,
             reached,
@@ -276,7 +276,9 @@ class Site:
     @property
     def leader(self) -> Node:
         """The leader, or the first running node while there is no leader."""
-        running = [node for node in self.nodes if node.runs] or self.nodes
+        running = [
+            node for node in self.nodes if node.is_running
+        ] or self.nodes
         return next((node for node in running if node.is_leader), running[0])
 
     @property
@@ -310,7 +312,7 @@ class Site:
         self, id: str, change: Callable[[Any], Mapping[str, Any] | None]
     ) -> None:
         """Write an image, as the glance-api of one of its nodes does."""
-        running = [node for node in self.nodes if node.runs]
+        running = [node for node in self.nodes if node.is_running]
         node = running[int(id[:8], 16) % len(running)]
         node.records.update('image', id, change)
         node.service.written()

@@ -28,7 +28,7 @@ resumes an interrupted run, and a different command adds to the report.
 
 examples:
   tools/study wan --sites 3 --budget 20m
-  tools/study wan --engines sqlite,mariadb,riak=riak://10.0.0.5:8087 --dry-run
+  tools/study wan --backends sqlite,mariadb,riak=riak://10.0.0.5:8087 --dry-run
 
 Exits with status 1 if a cell failed.
 """
@@ -59,9 +59,9 @@ def _between(kind, least, most):
     return number
 
 
-def _engine(text):
+def _backend(text):
     name, _, address = text.partition('=')
-    needs = '{}' in matrix.ENGINES[_one_of(matrix.ENGINES)(name)].metadata
+    needs = '{}' in matrix.BACKENDS[_one_of(matrix.BACKENDS)(name)].metadata
     if needs != bool(address):
         raise argparse.ArgumentTypeError(f'write {name}{"=URL" * needs}')
     return name, address
@@ -78,8 +78,8 @@ def _add_factors(wan):
     for name, each, default, text in (
         ('scenarios', _one_of(matrix.SCENARIOS), matrix.SCENARIOS, ''),
         (
-            'engines',
-            _engine,
+            'backends',
+            _backend,
             ('sqlite', 'redis', 'postgresql'),
             'metadata backends; also available: mariadb-per-site, galera, '
             'shared-redis, riak=URL, cockroachdb=URL, mariadb, stock-galera; '
@@ -189,22 +189,26 @@ def _this_run():
     }
 
 
-def _check_machine(settings, engines):
+def _check_machine(settings, backends):
     """Fail early on problems that would make every cell fail."""
     if os.geteuid():
         raise LabError('shaped links need root: run it with sudo')
-    for name in engines:
+    for name in backends:
         databases.check(settings.metadata(name))
-        if matrix.ENGINES[name].is_stock:
+        if matrix.BACKENDS[name].is_stock:
             gateways.check()
 
 
 def _wan(options):
-    engines, results = dict(options.engines), Results(options.out)
+    backends, results = dict(options.backends), Results(options.out)
     requested = matrix.cells(
-        options.scenarios, engines, options.sites, options.rtts, options.losses
+        options.scenarios,
+        backends,
+        options.sites,
+        options.rtts,
+        options.losses,
     )
-    missing = results.lacking(requested)
+    missing = results.missing_cells(requested)
     chosen = matrix.within(options.budget, missing)
     if missing and not chosen:
         raise LabError('no comparison fits into this --budget: increase it')
@@ -227,10 +231,10 @@ def _wan(options):
 def _run(options, results, chosen):
     from studylib.evaluation import clouds, rally, running
 
-    engines, testbed = dict(options.engines), options.testbed
-    settings = clouds.Settings(options.rate, options.cc, engines, testbed)
+    backends, testbed = dict(options.backends), options.testbed
+    settings = clouds.Settings(options.rate, options.cc, backends, testbed)
     if not testbed:
-        _check_machine(settings, engines)
+        _check_machine(settings, backends)
     if testbed or any(cell.scenario == 'rally' for cell in chosen):
         rally.programs()
     conditions = {
@@ -239,7 +243,7 @@ def _run(options, results, chosen):
         'testbed': testbed and testbed.name,
     }
     with scratch.of(options.out) as directory:
-        results.begin(conditions, _this_run())
+        results.start_run(conditions, _this_run())
         runner = running.Runner(results, settings, directory)
         return runner.run(chosen, options.seed, options.budget)
 

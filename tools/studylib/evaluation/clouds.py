@@ -17,7 +17,7 @@ from geolab import gateways, keystone, measuring, processes
 from geolab.lab import Lab
 from geolab.shaping import Shape
 
-from studylib.evaluation.matrix import ENGINES, Deployment
+from studylib.evaluation.matrix import BACKENDS, Deployment
 from studylib.users import User
 
 # The site where requests are timed.
@@ -50,8 +50,8 @@ class Settings:
     addresses: dict[str, str] = dataclasses.field(default_factory=dict)
     testbed: Path | None = None
 
-    def metadata(self, engine: str) -> str:
-        return ENGINES[engine].metadata.format(self.addresses.get(engine))
+    def metadata(self, backend: str) -> str:
+        return BACKENDS[backend].metadata.format(self.addresses.get(backend))
 
 
 class Cloud(abc.ABC):
@@ -65,10 +65,10 @@ class Cloud(abc.ABC):
     ):
         self.directory, self.settings = directory, settings
         self.names = [*(f'edge{n}' for n in range(1, deployment.sites)), CORE]
-        self.is_stock = ENGINES[deployment.engine].is_stock
+        self.is_stock = BACKENDS[deployment.backend].is_stock
         self.sites: dict[str, dict] = {}
         self._options: dict = {
-            'metadata': settings.metadata(deployment.engine),
+            'metadata': settings.metadata(deployment.backend),
             'stock': self.is_stock,
         }
         if deployment.has_keystone:

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from geolab.measuring import BUSY
 
-from studylib.evaluation.matrix import ENGINES, Cell
+from studylib.evaluation.matrix import BACKENDS, Cell
 
 
 class Where(NamedTuple):
@@ -32,7 +32,7 @@ class Measured:
     """A cell and its repeats. Invalid runs are used only if none is valid."""
 
     runs: list[dict]
-    is_void: bool
+    is_invalid: bool
 
     @classmethod
     def of(cls, found: list[dict]) -> 'Measured':
@@ -76,10 +76,10 @@ def grid(cells: dict[Cell, dict], scenario: str) -> Grid:
     for cell, result in cells.items():
         if cell.scenario == scenario and 'figures' in result:
             where = Where(cell.sites, cell.loss, cell.rtt)
-            results[where][cell.engine].append(result)
+            results[where][cell.backend].append(result)
     return {
         where: {
-            name: Measured.of(row[name]) for name in ENGINES if name in row
+            name: Measured.of(row[name]) for name in BACKENDS if name in row
         }
         for where, row in sorted(results.items())
     }
@@ -91,7 +91,7 @@ def valid(measurements: Grid) -> Grid:
         where: {
             name: measured
             for name, measured in row.items()
-            if not measured.is_void
+            if not measured.is_invalid
         }
         for where, row in measurements.items()
     }
@@ -115,20 +115,20 @@ def against_stock(measurements: Grid) -> Grid:
         stock = [
             measured
             for name, measured in row.items()
-            if ENGINES[name].is_stock
+            if BACKENDS[name].is_stock
         ]
         best: dict[str, float] = {}
         for each in stock:
             for kind, ms in each.kinds.items():
                 best[kind] = min(ms, best.get(kind, ms))
         for name, measured in row.items():
-            if best and not ENGINES[name].is_stock:
+            if best and not BACKENDS[name].is_stock:
                 ours = measured.kinds
                 faster = sum(
                     ours.get(kind, ms) < ms for kind, ms in best.items()
                 )
                 counts.setdefault(where, {})[name] = Measured(
                     [{'faster': faster, 'kinds': len(best)}],
-                    any(each.is_void for each in (measured, *stock)),
+                    any(each.is_invalid for each in (measured, *stock)),
                 )
     return counts

@@ -9,10 +9,10 @@ from collections.abc import Callable
 
 from studylib.evaluation import figures
 from studylib.evaluation.figures import Grid, Measured
-from studylib.evaluation.matrix import ENGINES, Cell
+from studylib.evaluation.matrix import BACKENDS, Cell
 
-VOID = '†'
-_ALL_VOID = 'No verdict: the CPUs were overloaded in all of these cells.'
+INVALID_MARK = '†'
+_ALL_INVALID = 'No verdict: the CPUs were overloaded in all of these cells.'
 # The percentage of request kinds that should beat stock Glance on a LAN.
 _LAN_GOAL = 80
 # From this round-trip time on, all request kinds should.
@@ -36,15 +36,15 @@ class Table:
     is_detail: bool = False
 
     @property
-    def engines(self) -> list[str]:
+    def backends(self) -> list[str]:
         present = {name for row in self.rows.values() for name in row}
-        return [name for name in ENGINES if name in present]
+        return [name for name in BACKENDS if name in present]
 
-    def text(self, label: str, engine: str) -> str:
-        if engine not in self.rows[label]:
+    def text(self, label: str, backend: str) -> str:
+        if backend not in self.rows[label]:
             return '–'
-        value, is_void = self.rows[label][engine]
-        return format_value(value, self.unit) + VOID * is_void
+        value, is_invalid = self.rows[label][backend]
+        return format_value(value, self.unit) + INVALID_MARK * is_invalid
 
 
 @dataclasses.dataclass
@@ -70,7 +70,7 @@ Read = Callable[[Measured], float | None]
 def _table(title, unit, grid: Grid, read: Read, plot=None) -> Table:
     rows = {
         str(where): {
-            name: (read(measured), measured.is_void)
+            name: (read(measured), measured.is_invalid)
             for name, measured in row.items()
         }
         for where, row in grid.items()
@@ -88,7 +88,7 @@ def _by_kind(title: str, grid: Grid, is_detail: bool) -> list[Table]:
         kinds = {name: measured.kinds for name, measured in row.items()}
         rows = {
             kind: {
-                name: (kinds[name].get(kind), row[name].is_void)
+                name: (kinds[name].get(kind), row[name].is_invalid)
                 for name in row
             }
             for kind in max(kinds.values(), key=len)
@@ -102,10 +102,10 @@ def _by_kind(title: str, grid: Grid, is_detail: bool) -> list[Table]:
 def _sentence(lead, unit, grid: Grid, read: Read, pick=figures.typical) -> str:
     """Return a sentence with one figure per backend, for one condition."""
     if not (grid := figures.valid(grid)):
-        return _ALL_VOID
+        return _ALL_INVALID
     where = pick(grid)
     each = '; '.join(
-        f'{ENGINES[name].title} {format_value(read(measured), unit)}'
+        f'{BACKENDS[name].title} {format_value(read(measured), unit)}'
         for name, measured in grid[where].items()
     )
     return f'{lead} ({where}): {each}.'
@@ -133,7 +133,7 @@ def _choice(grid: Grid) -> Finding:
             name: measured.ms for name, measured in row.items() if measured.ms
         }
         best = [
-            ENGINES[name].title
+            BACKENDS[name].title
             for name, ms in times.items()
             if ms <= 1.25 * min(times.values())
         ]
@@ -158,19 +158,19 @@ def _choice(grid: Grid) -> Finding:
 def _goal(lead: str, goal: int, rows: list[figures.Row]) -> str:
     worst: dict[str, float] = {}
     for row in rows:
-        for name in filter(lambda name: ENGINES[name].is_local, row):
+        for name in filter(lambda name: BACKENDS[name].is_local, row):
             worst[name] = min(_faster(row[name]), worst.get(name, 100))
     if not worst:
         return f'{lead}: no valid cell.'
     each = '; '.join(
-        f'{ENGINES[name].title} {format_value(share, "%")}'
+        f'{BACKENDS[name].title} {format_value(share, "%")}'
         for name, share in worst.items()
     )
     outcome = 'met' if min(worst.values()) >= goal else 'MISSED'
     return f'{lead}: {each} (goal {format_value(goal, "%")}: {outcome}).'
 
 
-def _beside_stock(grid: Grid) -> Finding:
+def _compare_with_stock(grid: Grid) -> Finding:
     good = figures.valid(grid)
     near = [row for at, row in good.items() if not at.rtt + at.loss]
     far = [row for at, row in good.items() if at.rtt >= _FAR_MS]
@@ -323,7 +323,7 @@ def of(cells: dict[Cell, dict]) -> list[Finding]:
     requests = figures.grid(cells, 'requests')
     asked = (
         (_choice, requests),
-        (_beside_stock, figures.against_stock(requests)),
+        (_compare_with_stock, figures.against_stock(requests)),
         (_partition, figures.grid(cells, 'partition')),
         (_distribution, figures.grid(cells, 'distribution')),
         (_burst, figures.grid(cells, 'burst')),

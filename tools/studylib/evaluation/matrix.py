@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 
-class Engine(NamedTuple):
+class Backend(NamedTuple):
     """A metadata backend, and the variant of Glance that uses it.
 
     :ivar metadata: as for ``tools/lab up``; ``{}`` stands for an address
@@ -27,19 +27,19 @@ class Engine(NamedTuple):
         return not self.round_trips
 
 
-ENGINES = {
-    'sqlite': Engine('SQLite per site', 'sqlite'),
-    'redis': Engine('Redis per site', 'redis'),
-    'mariadb-per-site': Engine('MariaDB per site', 'mariadb'),
-    'galera': Engine('Galera across sites', 'galera-shared', 8),
-    'shared-redis': Engine('One shared Redis', 'central-redis', 5),
-    'riak': Engine('Central Riak', 'central+{}', 10),
-    'cockroachdb': Engine('Central CockroachDB', 'central+sql+{}', 20),
-    'postgresql': Engine(
+BACKENDS = {
+    'sqlite': Backend('SQLite per site', 'sqlite'),
+    'redis': Backend('Redis per site', 'redis'),
+    'mariadb-per-site': Backend('MariaDB per site', 'mariadb'),
+    'galera': Backend('Galera across sites', 'galera-shared', 8),
+    'shared-redis': Backend('One shared Redis', 'central-redis', 5),
+    'riak': Backend('Central Riak', 'central+{}', 10),
+    'cockroachdb': Backend('Central CockroachDB', 'central+sql+{}', 20),
+    'postgresql': Backend(
         'Stock on PostgreSQL', 'central-postgresql', 20, True
     ),
-    'mariadb': Engine('Stock on MariaDB', 'central-mariadb', 16, True),
-    'stock-galera': Engine('Stock on Galera', 'galera-shared', 2, True),
+    'mariadb': Backend('Stock on MariaDB', 'central-mariadb', 16, True),
+    'stock-galera': Backend('Stock on Galera', 'galera-shared', 2, True),
 }
 
 # The values of each factor, with their rank. Lower is more informative.
@@ -74,7 +74,7 @@ SITES_AT_ONCE = 15
 class Deployment(NamedTuple):
     """The configuration of a cloud. Cells with equal deployments share one."""
 
-    engine: str
+    backend: str
     sites: int
     has_keystone: bool = False
 
@@ -93,7 +93,7 @@ class Cell:
     """
 
     scenario: str
-    engine: str
+    backend: str
     sites: int
     rtt: float
     loss: float
@@ -101,24 +101,24 @@ class Cell:
 
     def __str__(self) -> str:
         return (
-            f'{self.scenario}_{self.engine}_{self.sites}sites_'
+            f'{self.scenario}_{self.backend}_{self.sites}sites_'
             f'{self.rtt:g}ms_{self.loss:g}loss_{self.repeat}'
         )
 
     @property
     def point(self) -> 'Cell':
         """The cell without its backend: cells of one point are compared."""
-        return dataclasses.replace(self, engine='')
+        return dataclasses.replace(self, backend='')
 
     @property
     def deployment(self) -> Deployment:
-        return Deployment(self.engine, self.sites, self.scenario == 'rally')
+        return Deployment(self.backend, self.sites, self.scenario == 'rally')
 
     @property
     def waiting(self) -> float:
         """An estimate of the seconds that one request waits for links."""
         retransmission = 2 * self.loss / 100 * (self.rtt + 200)
-        trips = ENGINES[self.engine].round_trips
+        trips = BACKENDS[self.backend].round_trips
         return trips * (self.rtt + retransmission) / 1000
 
     @property
@@ -130,10 +130,10 @@ class Cell:
         return least * (1 + self.sites / 20) + requests * self.waiting
 
 
-def cells(scenarios, engines, sites, rtts, losses) -> list[Cell]:
+def cells(scenarios, backends, sites, rtts, losses) -> list[Cell]:
     """Return every combination of the factors."""
     combinations = []
-    for factors in itertools.product(scenarios, engines, sites, rtts, losses):
+    for factors in itertools.product(scenarios, backends, sites, rtts, losses):
         cell = Cell(*factors)
         is_close = cell.scenario == 'requests' and not cell.rtt + cell.loss
         for repeat in range(_LAN_REPEATS if is_close else 1):
@@ -188,10 +188,10 @@ def ordered(chosen: Sequence[Cell], seed: int, at_once: int) -> list[Cell]:
     deployments = sorted({cell.deployment for cell in chosen})
     rng.shuffle(deployments)
     for kind in sorted({each[1:] for each in deployments}):
-        alike = [each for each in deployments if each[1:] == kind]
-        size = max(1, at_once // alike[0].sites)
-        for first in range(0, len(alike), size):
-            together = alike[first : first + size]
+        same_kind = [each for each in deployments if each[1:] == kind]
+        size = max(1, at_once // same_kind[0].sites)
+        for first in range(0, len(same_kind), size):
+            together = same_kind[first : first + size]
             block = [cell for cell in chosen if cell.deployment in together]
             blocks.append(rng.sample(block, len(block)))
     rng.shuffle(blocks)

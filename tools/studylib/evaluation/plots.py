@@ -9,7 +9,7 @@ from matplotlib.figure import Figure
 from matplotlib.patches import Patch
 
 from studylib.evaluation.findings import Table
-from studylib.evaluation.matrix import ENGINES
+from studylib.evaluation.matrix import BACKENDS
 
 # The colour-blind-safe palette of Okabe and Ito. Stock Glance has warm
 # colours.
@@ -17,24 +17,24 @@ _PALETTE = (
     '#0072b2 #009e73 #332288 #882255 #56b4e9 #777777 #000000 #d55e00 #e69f00 '
     '#cc79a7'
 )
-COLOURS = dict(zip(ENGINES, _PALETTE.split(), strict=True))
+COLOURS = dict(zip(BACKENDS, _PALETTE.split(), strict=True))
 
 
 def _lines(axes, table):
-    for engine in table.engines:
-        colour = COLOURS[engine]
+    for backend in table.backends:
+        colour = COLOURS[backend]
         points = [
-            (x, *table.rows[label][engine])
+            (x, *table.rows[label][backend])
             for label, x in table.x.items()
-            if table.rows[label].get(engine, (None,))[0]
+            if table.rows[label].get(backend, (None,))[0]
         ]
         axes.plot(
             [point[0] for point in points],
             [point[1] for point in points],
             colour,
         )
-        for x, y, is_void in points:
-            axes.plot(x, y, 'o', mec=colour, mfc='w' if is_void else colour)
+        for x, y, is_invalid in points:
+            axes.plot(x, y, 'o', mec=colour, mfc='w' if is_invalid else colour)
     ticks = list(table.x.values())
     axes.set_xticks(ticks, [f'{x:g}' for x in ticks])
     axes.set(xlabel='round-trip time, ms', ylabel=table.unit, yscale='log')
@@ -50,12 +50,14 @@ def _bars(axes, table):
     place, ticks = 0, []
     for label, row in rows.items():
         ticks.append(place + (len(row) - 1) / 2)
-        for engine, (value, is_void) in row.items():
-            colour = COLOURS[engine]
+        for backend, (value, is_invalid) in row.items():
+            colour = COLOURS[backend]
             bar = axes.barh(
-                place, value or 0, ec=colour, fc='w' if is_void else colour
+                place, value or 0, ec=colour, fc='w' if is_invalid else colour
             )
-            axes.bar_label(bar, [table.text(label, engine)], padding=3, size=8)
+            axes.bar_label(
+                bar, [table.text(label, backend)], padding=3, size=8
+            )
             place += 1
         place += 1
     axes.set_yticks(ticks, [name.replace('ms, ', 'ms,\n') for name in rows])
@@ -73,8 +75,8 @@ def svg(table: Table) -> str:
         figure = Figure((4.8, 3.6), layout='constrained')
         (_lines if table.plot == 'lines' else _bars)(figure.subplots(), table)
         keys = [
-            Patch(color=COLOURS[name], label=ENGINES[name].title)
-            for name in table.engines
+            Patch(color=COLOURS[name], label=BACKENDS[name].title)
+            for name in table.backends
         ]
         figure.legend(
             handles=keys, loc='outside upper center', ncols=2, frameon=False

@@ -11,7 +11,7 @@ import jinja2
 from geolab.measuring import BUSY
 
 from studylib.evaluation import findings, plots
-from studylib.evaluation.matrix import ENGINES
+from studylib.evaluation.matrix import BACKENDS
 from studylib.evaluation.results import Results
 
 _TEMPLATES = jinja2.Environment(
@@ -41,7 +41,7 @@ def _setting(conditions: dict) -> str:
     )
 
 
-def _trouble(result: dict) -> str | None:
+def _describe_failure(result: dict) -> str | None:
     if 'error' in result:
         return result['error']
     failures = result['figures'].get('failures')
@@ -53,7 +53,7 @@ def _trouble(result: dict) -> str | None:
 def write(results: Results) -> dict:
     """Write the three report files and the plots; return the JSON document."""
     about, cells, directory = (
-        results.about(),
+        results.description(),
         results.cells(),
         results.directory,
     )
@@ -62,7 +62,7 @@ def write(results: Results) -> dict:
         **about,
         'setting': _setting(about['conditions']),
         'cells': len(cells),
-        'void': {
+        'invalid': {
             str(cell): item['cpu']
             for cell, item in cells.items()
             if item.get('cpu', 0) > BUSY
@@ -70,7 +70,7 @@ def write(results: Results) -> dict:
         'failed': {
             str(cell): text
             for cell, item in cells.items()
-            if (text := _trouble(item))
+            if (text := _describe_failure(item))
         },
     }
     drawn = {}
@@ -81,7 +81,7 @@ def write(results: Results) -> dict:
             drawn[number] = base64.b64encode(picture).decode()
     for name in ('report.html', 'report.md'):
         text = _TEMPLATES.get_template(name).render(
-            document, findings=conclusions, plots=drawn, engines=ENGINES
+            document, findings=conclusions, plots=drawn, backends=BACKENDS
         )
         (directory / name).write_text(text, encoding='utf-8')
     document['findings'] = [
@@ -97,8 +97,8 @@ def verdicts(document: dict) -> str:
     for finding in document['findings']:
         verdict = textwrap.fill(finding['verdict'], 76)
         lines += [finding['question'], textwrap.indent(verdict, '  '), '']
-    void, failed = len(document['void']), len(document['failed'])
+    invalid, failed = len(document['invalid']), len(document['failed'])
     lines.append(
-        f'{document["cells"]} cells: {void} invalid, {failed} with failures'
+        f'{document["cells"]} cells: {invalid} invalid, {failed} with failures'
     )
     return '\n'.join(lines)

@@ -38,34 +38,37 @@ class Results:
 
     def __init__(self, directory: Path):
         self.directory = directory
-        self._about = directory / 'study.json'
+        self._description_file = directory / 'study.json'
 
-    def about(self) -> dict:
+    def description(self) -> dict:
         """Return ``conditions``, which all cells share, and ``runs``."""
-        if not self._about.exists():
+        if not self._description_file.exists():
             raise LabError(
                 f'{self.directory} has no study: run "tools/study wan"'
             )
-        return _read(self._about)
+        return _read(self._description_file)
 
-    def begin(self, conditions: dict, run: dict) -> None:
+    def start_run(self, conditions: dict, run: dict) -> None:
         """Record the start of a run.
 
         :raises LabError: the existing cells were measured under other
             conditions
         """
-        about: dict = {'conditions': conditions, 'runs': []}
-        if self._about.exists():
-            about = self.about()
-        for name, value in about['conditions'].items():
+        description: dict = {'conditions': conditions, 'runs': []}
+        if self._description_file.exists():
+            description = self.description()
+        for name, value in description['conditions'].items():
             if conditions.get(name) != value:
                 raise LabError(
                     f'the study in {self.directory} has {name} {value}, not '
                     f'{conditions.get(name)}: use another directory with --out'
                 )
-        _write(self._about, {**about, 'runs': [*about['runs'], run]})
+        _write(
+            self._description_file,
+            {**description, 'runs': [*description['runs'], run]},
+        )
 
-    def keep(self, cell: Cell, result: dict) -> None:
+    def save(self, cell: Cell, result: dict) -> None:
         """Save a cell's ``figures`` and ``cpu``, or its ``error``."""
         path = self.directory / 'cells' / f'{cell}.json'
         _write(path, {'cell': dataclasses.asdict(cell), **result})
@@ -74,7 +77,7 @@ class Results:
         documents = map(_read, sorted(self.directory.glob('cells/*.json')))
         return {Cell(**document['cell']): document for document in documents}
 
-    def lacking(self, wanted: list[Cell]) -> list[Cell]:
+    def missing_cells(self, wanted: list[Cell]) -> list[Cell]:
         """Return the cells without figures, including failed cells."""
         kept = self.cells()
         return [cell for cell in wanted if 'figures' not in kept.get(cell, {})]

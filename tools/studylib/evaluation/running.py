@@ -76,7 +76,7 @@ class Runner:
                 scratch.keep_logs(cloud.directory, logs)
                 line += f'; logs are in {logs}'
             self._take_down(cell.deployment)  # Its state is unknown.
-        self._results.keep(cell, result)
+        self._results.save(cell, result)
         tqdm.write(f'{cell}: {line}', sys.stderr)
         return 'figures' in result
 

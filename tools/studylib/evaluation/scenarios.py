@@ -61,7 +61,7 @@ def requests(cloud, cell, wan):
     return {'ms': times, 'failures': failures}
 
 
-def _life(user):
+def _life_cycle(user):
     """Return the requests of one image's life cycle, by kind."""
     image = str(uuid.uuid4())
     return {
@@ -84,7 +84,7 @@ def burst(cloud, cell, wan):
     def work(site):
         time.sleep(THINKING * cloud.names.index(site) / len(cloud.names))
         while time.monotonic() < end:
-            for kind, ask in _life(cloud.user(site)).items():
+            for kind, ask in _life_cycle(cloud.user(site)).items():
                 began = time.monotonic()
                 try:
                     ask()
@@ -190,7 +190,7 @@ def partition(cloud, cell, wan):
         'list': lambda: edge.images(25),
         'show': lambda: edge.show(kept),
         'download': lambda: edge.download(kept),
-        'create': lambda: edge.create(b'more bits', name=mark),
+        'create': lambda: edge.create(b'more data', name=mark),
         'update': lambda: edge.set(kept, 'note', EDGE),
         'delete': lambda: edge.delete(doomed),
     }

@@ -133,7 +133,7 @@ def membership(lab, rng, recorder):
     if (last := list(lab.sites)[-1]) not in SITES:
         lab.kill(last, 'agent')
         lab.kill(last, 'glance-api')
-        lab.say(other, 'site', 'retire', last, '--force')
+        lab.run_geo(other, 'site', 'retire', last, '--force')
     lab.join(f'new{len(lab.sites)}', by)
     yield
     lab.heal()

@@ -6,7 +6,7 @@ policy and the image schema. oslo.config searches fixed directories for them,
 including /etc/glance, where the machine may have a real site.
 
 If this package's directory is on ``PYTHONPATH`` and
-``GLANCE_GEO_CONFIG_PLACE`` is set, ``sitecustomize`` restricts the search to
+``GLANCE_GEO_CONFIG_DIR`` is set, ``sitecustomize`` restricts the search to
 the directory in that variable. The user's credentials and options for other
 clouds are also removed from the environment.
 
@@ -25,29 +25,29 @@ import sys
 import tempfile
 from pathlib import Path
 
-PLACE = 'GLANCE_GEO_CONFIG_PLACE'
-SCRATCH = 'GLANCE_GEO_SCRATCH'
-_WRITTEN = re.compile(r'(/var/lib|/run)/glance-geo')
+CONFIG_DIR_VARIABLE = 'GLANCE_GEO_CONFIG_DIR'
+SCRATCH_VARIABLE = 'GLANCE_GEO_SCRATCH'
+_WRITABLE_DIRECTORY = re.compile(r'(/var/lib|/run)/glance-geo')
 _TOOLS = Path(__file__).resolve().parents[2]
-NOWHERE = Path(__file__).resolve().parent / 'nowhere'
+NO_DIRECTORY = Path(__file__).resolve().parent / 'nowhere'
 """A directory that does not exist."""
 
 
-def environment(place=NOWHERE, given=None):
+def environment(directory=NO_DIRECTORY, base=None):
     """Return an environment that isolates a process from /etc/glance.
 
-    :param place: the directory to search instead of /etc/glance
-    :param given: the base environment; defaults to that of this process
+    :param directory: the directory to search instead of /etc/glance
+    :param base: the base environment; defaults to that of this process
     """
-    given = os.environ if given is None else given
+    base = os.environ if base is None else base
     # OS_CLOUD, OS_AUTH_URL and similar variables belong to another cloud, and
     # oslo.config reads options from OS_<GROUP>__<OPTION>.
     filtered = {
         name: value
-        for name, value in given.items()
+        for name, value in base.items()
         if not name.startswith('OS_')
     }
-    tool_paths = [str(_TOOLS), str(_TOOLS / 'geolab' / 'apart')]
+    tool_paths = [str(_TOOLS), str(_TOOLS / 'geolab' / 'isolation')]
     other_paths = [
         path
         for path in filtered.get('PYTHONPATH', '').split(os.pathsep)
@@ -55,23 +55,23 @@ def environment(place=NOWHERE, given=None):
     ]
     return {
         **filtered,
-        PLACE: str(place),
+        CONFIG_DIR_VARIABLE: str(directory),
         'PYTHONPATH': os.pathsep.join(tool_paths + other_paths),
     }
 
 
-def become_apart():
+def isolate_process():
     """Isolate this process and its children from the machine's own site."""
     isolated = environment()
     os.environ.clear()
     os.environ.update(isolated)
-    if SCRATCH not in os.environ:
+    if SCRATCH_VARIABLE not in os.environ:
         scratch = tempfile.mkdtemp(prefix='geo-')
         os.chmod(scratch, 0o755)  # noqa: S103, tests also run as other users
         atexit.register(_remove_scratch, scratch, os.getpid())
-        os.environ[SCRATCH] = os.environ['XDG_RUNTIME_DIR'] = scratch
+        os.environ[SCRATCH_VARIABLE] = os.environ['XDG_RUNTIME_DIR'] = scratch
         os.environ['XDG_CACHE_HOME'] = str(_TOOLS.parent / '.cache' / 'xdg')
-    keep_apart()
+    redirect_directories()
 
 
 def _remove_scratch(scratch, owner_pid):
@@ -79,11 +79,11 @@ def _remove_scratch(scratch, owner_pid):
         shutil.rmtree(scratch, ignore_errors=True)
 
 
-def keep_apart(place=NOWHERE):
+def redirect_directories(directory=NO_DIRECTORY):
     """Restrict oslo.config in this process to searching one directory, and
     move glance_geo's default directories to ``$GLANCE_GEO_SCRATCH``.
     """
-    scratch = os.environ.get(SCRATCH, '')
+    scratch = os.environ.get(SCRATCH_VARIABLE, '')
 
     def restrict_search(cfg):
         if not hasattr(cfg, '_get_config_dirs'):
@@ -91,12 +91,14 @@ def keep_apart(place=NOWHERE):
                 'this release of oslo.config has no _get_config_dirs: labs '
                 'cannot be isolated from /etc/glance'
             )
-        cfg._get_config_dirs = lambda project=None: [str(place)]
+        cfg._get_config_dirs = lambda project=None: [str(directory)]
 
     def move_defaults(options):
         for option in options:
-            if _WRITTEN.search(str(option.default)):
-                option.default = _WRITTEN.sub(scratch, option.default)
+            if _WRITABLE_DIRECTORY.search(str(option.default)):
+                option.default = _WRITABLE_DIRECTORY.sub(
+                    scratch, option.default
+                )
 
     _after_import('oslo_config.cfg', restrict_search)
     if scratch:
