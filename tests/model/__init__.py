@@ -7,6 +7,7 @@ checks the guarantees. FoundationDB and TigerBeetle are tested in this way.
 
 - ``history``: generates, runs and shortens histories
 - ``actions``: the steps of a history
+- ``choices``: the decisions within a step
 - ``disks``: disk faults
 - ``thief``: the attacks of a stolen edge site
 - ``ledger``: the expected state of each image

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The steps of a history: user requests, operator commands and faults.
 
-Each action receives a node, an image or None, and a random generator. It does
+Each action receives a node, an image or None, and the step's ``Choices``. It does
 nothing if it does not apply, so that any subset of a history is a history.
 The cloud may refuse any request or command. If it reports success, the action
 checks the effect, or records in the ledger what must hold from then on.
@@ -40,7 +40,12 @@ _MIN_SITES = 2
 _COMMAND_SECONDS = 120
 # An eviction that has its lease goes ahead, even if the lease's node is lost.
 _EVICTION_SECONDS = 15
-_FAST_LINK, _SLOW_LINK = 12e6, 20e3
+# Bytes per second of a working link.
+_FAST_LINK = 12e6
+# Bytes per second at which a download takes many seconds.
+_SLOW_LINK = 20e3
+# Bytes of an image, from one chunk to several.
+_SIZES = (200_000, 20_000, 50_000, 100_000, 300_000, 400_000)
 
 WEIGHTS = {}
 """The relative frequency of each action, by name."""
@@ -101,7 +106,7 @@ class Actions:
     def _core(self, node, rng):
         """Return a running node of another core site, or None."""
         cores = [n for n in self._others(node) if n.role is Role.CORE]
-        return rng.choice([n for n in cores if _is_running(n)] or [None])
+        return rng.pick_node('core', [n for n in cores if _is_running(n)])
 
     def _may_go(self, node):
         """Return True if enough sites remain without the site of a node."""
@@ -123,23 +128,19 @@ class Actions:
     # -- users ------------------------------------------------------------
     def _placement(self, node, rng):
         zone = self._ledger.zones[node.site]
-        return rng.choice(
-            (
-                {},
-                {},
-                {'geo_policy': 'local'},
-                {'geo_policy': 'everywhere'},
-                {'geo_policy': 'everywhere', 'geo_zones': zone},
-                {'geo_policy': 'replicas'},
-                {'geo_policy': 'replicas', 'geo_replicas': '3'},
-                {'geo_policy': 'replicas', 'geo_zones': zone},
-                {
-                    'geo_policy': 'sites',
-                    'geo_sites': rng.choice([*self._cloud]).site,
-                },
-                {'geo_policy': 'spread'},
-            )
-        )
+        site = rng.pick_node('site', [*self._cloud]).site
+        placements = {
+            'on demand': {},
+            'local': {'geo_policy': 'local'},
+            'everywhere': {'geo_policy': 'everywhere'},
+            'whole zone': {'geo_policy': 'everywhere', 'geo_zones': zone},
+            'replicas': {'geo_policy': 'replicas'},
+            'three replicas': {'geo_policy': 'replicas', 'geo_replicas': '3'},
+            'replicas in zone': {'geo_policy': 'replicas', 'geo_zones': zone},
+            'one site': {'geo_policy': 'sites', 'geo_sites': site},
+            'spread': {'geo_policy': 'spread'},
+        }
+        return placements[rng.pick('placement', ('on demand', *placements))]
 
     def _create(self, node, **values):
         name = f'image-{self.label}'
@@ -190,15 +191,15 @@ class Actions:
     @action(8)
     def create(self, node, _, rng):
         """Create an image. One in five stays queued, as a snapshot does."""
-        placement, is_queued = self._placement(node, rng), rng.random() >= 0.8
-        is_protected = rng.random() < 0.25
+        placement = self._placement(node, rng)
+        is_protected = rng.one_in('protected', 4)
         image = self._create(node, protected=is_protected, **placement)
-        if not is_queued:
+        if not rng.one_in('queued', 5):
             self.upload(node, image, rng)
 
     @action(2, needs_image=True)
     def upload(self, node, image, rng):
-        data = rng.randbytes(rng.randrange(20_000, 400_000))
+        data = rng.randbytes(rng.pick('size', _SIZES))
         with self._changing(node, image):
             node.images.upload(image.id, data)
         if image.data is None or image.is_uncertain:
@@ -268,14 +269,15 @@ class Actions:
 
     @action(1, needs_image=True)
     def prefetch(self, node, image, rng):
-        site = rng.choice([*self._cloud]).site
+        site = rng.pick_node('site', [*self._cloud]).site
         self._succeeds(node, 'prefetch', image.id, '--sites', site)
 
     @action(1, needs_image=True)
     def pause(self, node, image, rng):
-        site = rng.choice(self._others(node)).site
-        subject = rng.choice((('--image', image.id), ('--site', site)))
-        self._succeeds(node, 'transfer', 'pause', *subject)
+        site = rng.pick_node('site', self._others(node)).site
+        kind = rng.pick('subject', ('image', 'site'))
+        name = image.id if kind == 'image' else site
+        self._succeeds(node, 'transfer', 'pause', f'--{kind}', name)
 
     @action(2, needs_image=True)
     def restore_from_trash(self, node, image, rng):
@@ -381,7 +383,9 @@ class Actions:
         self.back_up(node, image, rng)
         self.delete(node, image, rng)
         before = node.clock_error
-        for error in (before, *rng.sample(_LONG_JUMPS, 2))[rng.randrange(2) :]:
+        errors = [before] if rng.one_in('back_up_before_jump', 2) else []
+        errors += rng.pick('jumps', (_LONG_JUMPS, _LONG_JUMPS[::-1]))
+        for error in errors:
             node.clock_error = error
             self.back_up(node, image, rng)
         node.clock_error = before
@@ -402,10 +406,11 @@ class Actions:
         image = self._create(node)
         self._cloud.sleep(2)
         self.back_up(node, image, rng)
-        first = rng.choice([n for n in self._cloud if not n.is_suspended])
+        awake = [n for n in self._cloud if not n.is_suspended]
+        first = rng.pick_node('first', awake)
         self.upload(first, image, rng)
         self.read(first, image, rng)
-        self._cloud.sleep(rng.choice((0.01, 5, 5)))
+        self._cloud.sleep(rng.pick('delay', (5, 5, 0.01)))
         if node in self._backups:
             self._cloud.isolate(node)
             self._replace_disk(node, rng)
@@ -567,10 +572,11 @@ class Actions:
         edges = [n for n in edges if _is_running(n)]
         if node.role is Role.EDGE or not edges or not self._may_go(node):
             return
-        edge = rng.choice(edges)
+        edge = rng.pick_node('edge', edges)
         self._cloud.isolate(node, edge)
         self.rename(node, image, rng)
-        self.delete(node, rng.choice([*self._ledger]), rng)
+        label = rng.pick('deleted', list(self._ledger.images))
+        self.delete(node, self._ledger.images.get(label), rng)
         self._cloud.sleep(5)
         self.lose_site(node, image, rng)
         self._update(edge, image, kernel_id=f'kernel-{self.label}')
@@ -711,12 +717,13 @@ class Actions:
     # -- faults -----------------------------------------------------------
     @action(2, is_fault=True)
     def partition(self, node, _, rng):
-        self._cloud.isolate(node, rng.choice([*self._cloud]))
+        companion = rng.pick_node('companion', [node, *self._cloud])
+        self._cloud.isolate(node, companion)
 
     @action(1, is_fault=True)
     def cut_link(self, node, _, rng):
-        other = rng.choice(self._others(node))
-        self._cloud.cut(node, other, both_ways=rng.random() < 0.5)
+        other = rng.pick_node('other', self._others(node))
+        self._cloud.cut(node, other, both_ways=not rng.one_in('one_way', 2))
 
     @action(0.5, is_fault=True)
     def flap(self, node, _, rng):
@@ -736,7 +743,7 @@ class Actions:
     def crash(self, node, _, rng):
         """Kill a node. Half of the time, its agent stays down."""
         node.kill()
-        if rng.random() < 0.5:
+        if rng.one_in('restarts', 2):
             node.start()
 
     @action(1, is_fault=True)
@@ -787,7 +794,8 @@ class Actions:
     @action(1, is_fault=True)
     def jump_clock(self, node, _, rng):
         """Set a clock wrong. If it is far ahead, run the periodic cleanup."""
-        node.clock_error = rng.choice((20, -20, 3600, -3600, *2 * _LONG_JUMPS))
+        errors = (20, -20, 3600, -3600, *2 * _LONG_JUMPS)
+        node.clock_error = rng.pick('seconds', errors)
         if node.clock_error > _DAY:
             self._cloud.sleep(65)  # Agents cache the time for a minute.
             self._succeeds(node, 'store', 'gc')

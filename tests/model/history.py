@@ -1,13 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
 """Generates, runs and shortens histories."""
 
+import dataclasses
 import random
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from glance_geo.core.roles import Role
 from tests.cloud.fixtures import open_cloud
 from tests.model.actions import FAULTS, WEIGHTS, Actions
 from tests.model.checks import Checks
+from tests.model.choices import Choices
 from tests.model.health import HealthCheck
 from tests.model.ledger import Ledger, Violation
 
@@ -31,13 +33,14 @@ _PAUSES = (0.01, 0.1, 1, 1, 5, 30)
 _MAX_SHRINK_RUNS = 60
 
 
-class Step(NamedTuple):
+@dataclasses.dataclass
+class Step:
     """One action of a history, and the seconds that pass after it.
 
-    :ivar label: identifies the step and any image that it creates, and seeds
-        the action's random choices
+    :ivar label: identifies the step and any image that it creates
     :ivar node: the node's name, or a site's name for its first node
     :ivar image: the label of the step that created the image to act on
+    :ivar choices: the action's decisions, by name (``Choices``)
     """
 
     label: int
@@ -45,22 +48,29 @@ class Step(NamedTuple):
     node: str
     image: int = 0
     pause: float = 5
+    choices: dict[str, Any] = dataclasses.field(default_factory=dict)
 
 
 class History(NamedTuple):
-    """A cloud and the steps to run on it. Its ``repr`` can be run again.
+    """A cloud and the steps to run on it. Its ``str`` can be run again.
 
+    :ivar seed: determines the scheduling, the image data and a thief's moves
     :ivar nodes: the node names, separated by spaces
     :ivar edge: the names of the edge sites, separated by spaces
+    :ivar is_random: a run draws the choices that the steps do not state, and
+        adds them to the steps
     """
 
     seed: int
     nodes: str
     edge: str
     steps: list[Step]
+    is_random: bool = False
 
     def __str__(self):
-        steps = ''.join(f'    Step{tuple(step)},\n' for step in self.steps)
+        steps = ''.join(
+            f'    Step{dataclasses.astuple(step)},\n' for step in self.steps
+        )
         return (
             f'History({self.seed}, {self.nodes!r}, {self.edge!r}, [\n{steps}])'
         )
@@ -90,7 +100,9 @@ def generate(seed, length=40) -> History:
         )
         if action in _CREATIONS:
             images.append(label)
-    return History(seed, ' '.join(nodes), ' '.join(edge), steps)
+    return History(
+        seed, ' '.join(nodes), ' '.join(edge), steps, is_random=True
+    )
 
 
 def run(history: History, known_faults=()):
@@ -114,7 +126,11 @@ def run(history: History, known_faults=()):
                     getattr(actions, _action_at(node, step, ledger))(
                         node,
                         ledger.images.get(step.image),
-                        random.Random(f'{history.seed} {step.label}'),
+                        Choices(
+                            f'{history.seed} {step.label}',
+                            step.choices,
+                            history.is_random,
+                        ),
                     )
                     break
             cloud.sleep(step.pause)
@@ -123,7 +139,7 @@ def run(history: History, known_faults=()):
         HealthCheck(cloud, ledger).run()
         actions.heal(None, None, None)
         actions.repeat_lost_retirements()
-        actions.revert(None, None, random.Random(history.seed))
+        actions.revert(None, None, Choices(history.seed, {}))
         checks.after_healing()
         return cloud.environment.clock.now, [node.requests for node in cloud]
 

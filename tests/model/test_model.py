@@ -21,22 +21,20 @@ from tests.model.known_faults import (
     FIXED_FAULTS,
     KNOWN_FAULTS,
     NODES,
-    ON_DEMAND,
-    PROTECTED,
-    THREE_REPLICAS,
     short,
+    step,
 )
 from tests.model.ledger import Violation
 from tests.support.tiers import variants
 
 _THEFT = short(
-    PROTECTED,
-    'create rennes',
+    step('create rennes', protected=True),
     'steal nantes',
     'misuse_api nantes',
     'send_messages nantes',
     'report_false_replicas nantes',
     'forge_records nantes',
+    seed=2,
 )
 
 
@@ -144,8 +142,7 @@ _HASTY_ALERTS = backlog, '_follow', lambda *_: backlog._Backlog({}, 1, -1e9)
         pytest.param(
             _FIRST_ARRIVAL_WINS,
             short(
-                THREE_REPLICAS,
-                'create rennes',
+                step('create rennes', placement='three replicas'),
                 'partition nantes',
                 'rename rennes',
                 'rename nantes',
@@ -155,19 +152,19 @@ _HASTY_ALERTS = backlog, '_follow', lambda *_: backlog._Backlog({}, 1, -1e9)
         ),
         pytest.param(
             _SLOW_ALERTS,
-            short(ON_DEMAND, 'create rennes', 'lose_site rennes'),
+            short('create rennes', 'lose_site rennes'),
             'P9: health reports a bad answer',
             id='health notices a lost image in time',
         ),
         pytest.param(
             _NO_TEST_WRITES,
-            short(ON_DEMAND, 'create rennes', 'unmount_disk rennes'),
+            short('create rennes', 'unmount_disk rennes'),
             'P9: health tells whether a node can write',
             id='health notices a missing disk',
         ),
         pytest.param(
             _HASTY_ALERTS,
-            short(ON_DEMAND, 'cut_link rennes'),
+            short(step('cut_link rennes', other='paris')),
             'P9: health raises no false alarm',
             id='health is OK while writes take another path',
         ),
@@ -183,7 +180,16 @@ def test_the_removal_of_a_rule_is_detected(
 
 def test_a_seed_determines_the_run():
     steps = history.generate(2, length=12)
-    assert history.run(steps, KNOWN_FAULTS) == history.run(steps, KNOWN_FAULTS)
+    again = history.generate(2, length=12)
+    assert history.run(steps, KNOWN_FAULTS) == history.run(again, KNOWN_FAULTS)
+
+
+def test_a_printed_history_repeats_the_run_without_random_choices():
+    steps = history.generate(2, length=12)
+    traffic = history.run(steps, KNOWN_FAULTS)
+    printed = eval(str(steps), {'History': History, 'Step': Step})
+    assert not printed.is_random
+    assert history.run(printed, KNOWN_FAULTS) == traffic
 
 
 def test_a_site_that_drops_replicated_images_is_detected(
@@ -198,7 +204,7 @@ def test_a_site_that_drops_replicated_images_is_detected(
             or merge(self, record, *rest)
         ),
     )
-    steps = short(ON_DEMAND, 'create rennes')
+    steps = short('create rennes')
     with pytest.raises(Violation, match=r'^P4: '):
         history.run(steps, KNOWN_FAULTS)
 
@@ -213,10 +219,7 @@ def test_a_lossy_drain_is_detected_and_its_history_is_shortened(monkeypatch):
     )
     create, leave = Step(1, 'create', 'rennes'), Step(3, 'leave', 'rennes')
     steps = History(
-        ON_DEMAND,
-        NODES,
-        'nantes',
-        [create, Step(2, 'restart', 'paris'), leave],
+        0, NODES, 'nantes', [create, Step(2, 'restart', 'paris'), leave]
     )
     failure = history.failure_of(steps, KNOWN_FAULTS)
     assert failure.rule == 'P8: the last replica stays'
