@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""There are no import cycles between modules or packages, even through imports
-for type annotations or inside functions.
+"""The product and the tools have no import cycles between modules or packages,
+even through imports for type annotations or inside functions.
 """
 
 import ast
@@ -12,15 +12,23 @@ import pytest
 
 import glance_geo
 
-ROOT = Path(glance_geo.__file__).parent
+TOOLS = Path(__file__).parents[2] / 'tools'
+PACKAGES = [
+    Path(glance_geo.__file__).parent,
+    *(path.parent for path in TOOLS.glob('*/__init__.py')),
+]
 
 
-def name_of(path: Path) -> str:
-    parts = path.relative_to(ROOT.parent).with_suffix('').parts
+def name_of(path: Path, package: Path) -> str:
+    parts = path.relative_to(package.parent).with_suffix('').parts
     return '.'.join(part for part in parts if part != '__init__')
 
 
-MODULES = {name_of(path): path for path in ROOT.rglob('*.py')}
+MODULES = {
+    name_of(path, package): path
+    for package in PACKAGES
+    for path in package.rglob('*.py')
+}
 
 
 @functools.cache
@@ -39,9 +47,9 @@ def imports(module: str) -> set[str]:
     return imported & set(MODULES) - {module}
 
 
-@pytest.mark.parametrize('depth', [2, 3, 9])
+@pytest.mark.parametrize('depth', [1, 2, 3, 9])
 def test_there_are_no_import_cycles(depth):
-    """The depths cover top-level packages, subpackages and modules."""
+    """The depths cover packages, two levels of subpackages, and modules."""
 
     def truncate(module: str) -> str:
         return '.'.join(module.split('.')[:depth])

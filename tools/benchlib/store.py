@@ -17,11 +17,11 @@ import statistics
 import subprocess
 import sys
 import tempfile
-import time
 import uuid
 from pathlib import Path
 
 from benchlib import Unavailable, storehttp
+from benchlib.rounds import Rounds
 from benchlib.storeinputs import debian, local
 
 _RANGE = 4 * 1024 * 1024
@@ -150,21 +150,6 @@ def _warm(*paths):
         with open(path, 'rb') as file:
             while file.read(1 << 22):
                 pass
-
-
-class Rounds:
-    """Collects durations by operation and by store."""
-
-    def __init__(self):
-        self.times = {}
-
-    def take(self, what, name, call):
-        started = time.perf_counter()
-        result = call()
-        self.times.setdefault(what, {}).setdefault(name, []).append(
-            time.perf_counter() - started
-        )
-        return result
 
 
 def _input(stores, rounds, what, path, turn, drain, rng, more):

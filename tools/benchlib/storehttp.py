@@ -6,10 +6,13 @@ call fsync for its file store, which gives the file store an advantage.
 """
 
 import random
+import subprocess
 
 import httpx
 from geolab.lab import Lab
 from geolab.layout import Stores
+
+from benchlib.rounds import Rounds
 
 _BLOCK = 1 << 20
 # A series of small images measures the overhead per request.
@@ -88,8 +91,6 @@ def _round(client, what, contents, names, timings):
 
 def run(inputs, rounds, work, progress):
     """Run the benchmark; return {operation: {store: [seconds]}}."""
-    from benchlib.store import Rounds
-
     lab, timings, rng = Lab(work / 'lab'), Rounds(), random.Random(1)
     progress('glance-api')
     lab.up(['bench'], stores=Stores(('geo', 'file')))
@@ -120,8 +121,6 @@ def run(inputs, rounds, work, progress):
 
 def lab_collect(lab):
     """Run garbage collection, so the next round starts with an empty store."""
-    import subprocess
-
     argv, environment = lab.command('bench', ['glance-geo', 'store', 'gc'])
     subprocess.run(
         argv,
