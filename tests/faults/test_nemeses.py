@@ -37,4 +37,4 @@ def test_p1_p4_hold_on_galera_across_sites(nemesis, rng, tmp_path):
         *(f'--nemesis={nemesis}', f'--seed={rng.randrange(10**6)}'),
         *('--out', tmp_path),
     )
-    assert result['summary']['broken'] == 0
+    assert result['summary']['failed'] == 0

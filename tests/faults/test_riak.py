@@ -70,7 +70,7 @@ def answers(backend):
 
 def test_p4_partitioned_node_never_reports_not_found(riak):
     fill(riak)
-    riak.ring.apart = {4}
+    riak.ring.partitioned = {4}
     assert answers(open_riak(riak, 4, options='r=1&pr=0'))['not there'], (
         'the stand-in does not do what Riak does'
     )
@@ -89,18 +89,18 @@ def test_p4_partitioned_node_never_reports_not_found(riak):
 
 def test_p1_a_disconnected_node_accepts_no_write(riak):
     alone = open_riak(riak, 4)
-    riak.ring.apart = {4}
+    riak.ring.partitioned = {4}
     with pytest.raises(errors.BackendUnavailable, match='pw_val_unsatisfied'):
         alone.put('image/1', b'x', None, ())
-    riak.ring.apart = set()
+    riak.ring.partitioned = set()
     riak.ring.hand_off()
     assert open_riak(riak, 0).get('image/1') is None
 
 
 def test_p4_writes_during_a_partition_are_readable_after_healing(riak):
-    riak.ring.apart = {4}
+    riak.ring.partitioned = {4}
     fill(riak)
-    riak.ring.apart = set()  # and nothing was handed off yet
+    riak.ring.partitioned = set()  # and nothing was handed off yet
     assert answers(open_riak(riak, 4)) == {
         'there': COUNT,
         'not there': 0,
@@ -148,7 +148,7 @@ def test_p4_listings_include_partition_writes_before_handoff(
 ):
     monkeypatch.setattr(change_feed, 'SPREAD_SECONDS', 0)
     store = RecordStore(open_riak(riak, 0), 'paris')
-    riak.ring.apart = {3}
+    riak.ring.partitioned = {3}
     follower = RecordStore(open_riak(riak, 1), 'paris')
     list(follower.replication.newer({}))
     for number in range(COUNT):
@@ -157,7 +157,7 @@ def test_p4_listings_include_partition_writes_before_handoff(
     cursor = {'changed': 0}
     written = {record.id for record in follower.replication.newer(cursor)}
     assert len(written) > COUNT / 2
-    riak.ring.apart = set()  # and nothing is handed off
+    riak.ring.partitioned = set()  # and nothing is handed off
 
     def listed():
         return [
@@ -214,7 +214,7 @@ def test_key_with_the_maximum_of_siblings_is_repaired_by_a_write(riak):
 def test_outdated_index_entries_do_not_end_a_listing_early(riak):
     fill(riak)
     backend = open_riak(riak, 0)
-    riak.ring.loses = True  # each deletion misses one replica
+    riak.ring.drops_messages = True  # each deletion misses one replica
     for number in range(0, COUNT, 2):
         backend.delete(f'image/{number}')
     # Each query reads a random replica.
@@ -357,7 +357,7 @@ def test_a_long_outage_remains_an_outage(riak):
 def test_larger_side_of_a_partition_reads_all_advisory_keys(riak):
     fill(riak)
     made, keys = open_riak(riak, 0), [f'image/{n}' for n in range(COUNT)]
-    riak.ring.apart = {3, 4}
+    riak.ring.partitioned = {3, 4}
     entries, failures = made.get_available(keys)
     assert entries and failures and {*entries, *failures} == {*keys}
     entries, failures = made.get_available(keys, allow_stale=True)
@@ -378,7 +378,7 @@ def test_optional_read_is_not_repeated_after_a_timeout(riak, hung):
 def test_optional_read_is_repeated_after_a_slow_refusal(riak, monkeypatch):
     fill(riak)
     made, keys = open_riak(riak, 0), [f'image/{n}' for n in range(COUNT)]
-    riak.ring.apart = {3, 4}
+    riak.ring.partitioned = {3, 4}
     # Each request now seems to take two seconds.
     clock = types.SimpleNamespace(monotonic=itertools.count(0, 2).__next__)
     monkeypatch.setattr(nodes, 'time', clock)
@@ -394,8 +394,8 @@ def test_sites_are_listed_by_key_during_faults(riak):
         writer.backend.close()
     reader = RecordStore(open_riak(riak, 0), 'paris')
     # The last known records substitute for those with two hung replicas.
-    for hung, apart in (({2}, set()), (set(), {3, 4}), ({3, 4}, set())):
-        riak.ring.hung, riak.ring.apart = hung, apart
+    for hung, partitioned in (({2}, set()), (set(), {3, 4}), ({3, 4}, set())):
+        riak.ring.hung, riak.ring.partitioned = hung, partitioned
         assert {site.id for site in reader.list('site')} == {*names}
         assert {site.id for site in reader.sites()} == {*names}
         assert all(reader.get('site', name) for name in names)
@@ -409,10 +409,10 @@ def test_concurrently_added_sites_are_both_listed(riak):
     paris.update('site', 'nantes', lambda present: {'site': {}})
     for records in (paris, rennes):
         assert list(records.sites())
-    riak.ring.apart = {3, 4}
+    riak.ring.partitioned = {3, 4}
     for records in (paris, rennes):
         records.update('site', records.site, lambda present: {'site': {}})
-    riak.ring.apart = set()
+    riak.ring.partitioned = set()
     riak.ring.hand_off()
     assert [site.id for site in paris.sites()] == ['nantes', 'paris', 'rennes']
 

@@ -66,7 +66,7 @@ def test_fallback_nodes_do_not_hide_a_restored_image(riak, open_site):
         writer.create(
             'image', restored, lambda _, new=fields: new, {MOVED_FROM: deleted}
         )
-    riak.ring.apart = {3, 4}
+    riak.ring.partitioned = {3, 4}
     answered = 0
     for deleted, restored in pairs:
         with contextlib.suppress(errors.BackendUnavailable):

@@ -11,7 +11,7 @@ BUCKET = (b'glance_geo', b'glance_geo')
 DEGRADED = {
     'killed': {'killed': {3, 4}},
     'hung': {'hung': {3, 4}},
-    'apart': {'apart': {0}},
+    'partitioned': {'partitioned': {0}},
     'losing writes': {'loses': True},
 }
 
@@ -57,7 +57,9 @@ def test_impossible_url_option_is_refused(riak, options, fix):
         start(riak, options)
 
 
-@pytest.mark.parametrize('fault', [{}, DEGRADED['apart'], DEGRADED['hung']])
+@pytest.mark.parametrize(
+    'fault', [{}, DEGRADED['partitioned'], DEGRADED['hung']]
+)
 @pytest.mark.parametrize(
     'properties, reason',
     [
@@ -123,7 +125,7 @@ def test_degraded_cluster_starts_and_gets_no_stray_key(riak, fault, options):
     vars(riak.ring).update(DEGRADED[fault])
     for _ in range(15):  # probe keys are random, and so are their nodes
         start(riak, options)
-    vars(riak.ring).update(killed=set(), hung=set(), apart=set())
+    vars(riak.ring).update(killed=set(), hung=set(), partitioned=set())
     riak.ring.hand_off()
     assert not keys(riak, b'glance_geo')
 

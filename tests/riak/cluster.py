@@ -31,7 +31,11 @@ from google.protobuf.internal import encoder  # noqa: E402
 
 # Riak closes the connection after an error that starts with this text.
 _CRASH = 'Error processing incoming message: error:'
-_ONE, _QUORUM, _ALL, _DEFAULT = ((1 << 32) - n for n in (2, 3, 4, 5))
+# The protocol's symbolic quorum values.
+_ONE = (1 << 32) - 2  # one replica
+_QUORUM = (1 << 32) - 3  # a majority of the replicas
+_ALL = (1 << 32) - 4  # all replicas
+_DEFAULT = (1 << 32) - 5  # the bucket's setting
 _PROPERTIES = {
     'last_write_wins': False,
     'basic_quorum': False,
@@ -65,13 +69,13 @@ def _count(ring, request, name):
     kind = request.type or b'default'
     replicas = ring.properties_of(kind, request.bucket)['n_val']
     majority = replicas // 2 + 1
-    asked = getattr(request, name) if request.HasField(name) else _DEFAULT
+    requested = getattr(request, name) if request.HasField(name) else _DEFAULT
     count = {
         _ONE: 1,
         _QUORUM: majority,
         _ALL: replicas,
         _DEFAULT: 0 if name in ('pr', 'pw') else majority,
-    }.get(asked, asked)
+    }.get(requested, requested)
     if count > replicas:
         raise Refused(f'{{n_val_violation,{replicas}}}')
     return count
@@ -119,8 +123,8 @@ class Connection(socketserver.BaseRequestHandler):
         self.server.connections.append(self.request)
         session = Session(cluster.security, node, self.request)
         while node not in cluster.ring.killed:
-            head = self._exactly(4)
-            body = head and self._exactly(struct.unpack('!I', head)[0])
+            head = self._receive(4)
+            body = head and self._receive(struct.unpack('!I', head)[0])
             if not body or node in cluster.ring.killed:
                 return
             cluster.calls.append(body[0])
@@ -148,7 +152,7 @@ class Connection(socketserver.BaseRequestHandler):
     def finish(self):
         self.request.close()  # socketserver knows only the socket below TLS
 
-    def _exactly(self, length):
+    def _receive(self, length):
         parts = b''
         while len(parts) < length:
             try:
@@ -171,7 +175,7 @@ class Connection(socketserver.BaseRequestHandler):
                     server_version=self.server.cluster.version.encode(),
                 ),
             )
-        for asked, kind, answered, method in (
+        for requested, kind, answered, method in (
             (
                 messages.MSG_CODE_GET_REQ,
                 kv.RpbGetReq,
@@ -203,7 +207,7 @@ class Connection(socketserver.BaseRequestHandler):
                 self._properties,
             ),
         ):
-            if code == asked:
+            if code == requested:
                 request = kind()
                 request.ParseFromString(body)
                 try:
@@ -217,11 +221,11 @@ class Connection(socketserver.BaseRequestHandler):
                     )
         return (
             messages.MSG_CODE_ERROR_RESP,
-            pb.RpbErrorResp(errmsg=b'not in the stand-in', errcode=1),
+            pb.RpbErrorResp(errmsg=b'not in the simulator', errcode=1),
         )
 
     @staticmethod
-    def _at(request):
+    def _address(request):
         if not request.key:
             raise Refused('Key cannot be zero-length')
         return (request.type or b'default', request.bucket, request.key)
@@ -229,7 +233,7 @@ class Connection(socketserver.BaseRequestHandler):
     def _read(self, ring, request):
         return ring.get(
             self.server.node,
-            self._at(request),
+            self._address(request),
             max(1, _count(ring, request, 'r')),
             _count(ring, request, 'pr'),
         )
@@ -243,10 +247,10 @@ class Connection(socketserver.BaseRequestHandler):
             return vclock if request.deletedvclock else None
         if request.if_modified == msgpack.packb(result.seen):
             return kv.RpbGetResp(unchanged=True)
-        return self._filled(result)
+        return self._encode_siblings(result)
 
     @staticmethod
-    def _filled(result):
+    def _encode_siblings(result):
         """Encode the response to a get or put from its siblings."""
         parts = [_field(1, content.text) for content in result.values.values()]
         return b''.join((*parts, _field(2, msgpack.packb(result.seen))))
@@ -256,10 +260,10 @@ class Connection(socketserver.BaseRequestHandler):
         if request.if_none_match or request.if_not_modified:
             self._check_condition(ring, request)
         result = self._store(ring, request, request.content)
-        return self._filled(result) if request.return_body else None
+        return self._encode_siblings(result) if request.return_body else None
 
     def _check_condition(self, ring, request):
-        current = ring.get(self.server.node, self._at(request), 2, 0)
+        current = ring.get(self.server.node, self._address(request), 2, 0)
         if current.is_deleted():
             if request.if_not_modified:
                 raise Refused('notfound')
@@ -271,7 +275,7 @@ class Connection(socketserver.BaseRequestHandler):
     def _store(self, ring, request, content):
         return ring.put(
             self.server.node,
-            self._at(request),
+            self._address(request),
             _unpack(request.vclock, 'data_error') if request.vclock else {},
             Content.of(content),
             max(1, _count(ring, request, 'w'), _count(ring, request, 'dw')),
@@ -393,11 +397,11 @@ class RiakCluster:
         """Kill nodes, closing their existing and future connections."""
         self.ring.killed |= set(nodes)
         for number in nodes:
-            open_now, self._nodes[number].connections = (
+            connections, self._nodes[number].connections = (
                 self._nodes[number].connections,
                 [],
             )
-            for connection in open_now:
+            for connection in connections:
                 with contextlib.suppress(OSError):
                     connection.shutdown(socket.SHUT_RDWR)
 
@@ -419,8 +423,10 @@ class RiakCluster:
 
     def recover(self):
         """End all faults, without running handoff."""
-        self.ring.hung, self.ring.apart, self.ring.killed = set(), set(), set()
-        self.ring.loses, self.silent = False, set()
+        self.ring.hung = set()
+        self.ring.partitioned = set()
+        self.ring.killed = set()
+        self.ring.drops_messages, self.silent = False, set()
 
     @property
     def killed(self):

@@ -28,7 +28,7 @@ class ExternalCluster:
         assert len(self._hosts) == NODES, f'the tests need {NODES} Riak nodes'
         kind = os.environ.get('GLANCE_GEO_TEST_RIAK_TYPE', 'glance_geo')
         self._path = f'geo-test-{uuid.uuid4().hex[:12]}?type={kind}'
-        self.killed, self._hung, self._apart = set(), set(), set()
+        self.killed, self._hung, self._partitioned = set(), set(), set()
 
     def url(self, *nodes, options=''):
         hosts = ','.join(self._hosts[n] for n in nodes or range(NODES))
@@ -57,9 +57,9 @@ class ExternalCluster:
         self._run('hang', self._hung)
 
     def partition(self, *nodes):
-        self._run('heal', self._apart)
-        self._apart = set(nodes)
-        self._run('partition', self._apart)
+        self._run('heal', self._partitioned)
+        self._partitioned = set(nodes)
+        self._run('partition', self._partitioned)
 
     def recover(self):
         self.hang()

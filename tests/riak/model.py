@@ -88,38 +88,38 @@ class Siblings:
 
 
 @functools.lru_cache(100_000)
-def _place(at):
+def _place(address):
     """Return the ring position of a key, as a number below 256."""
-    return hashlib.sha1(repr(at).encode()).digest()[0]  # noqa: S324
+    return hashlib.sha1(repr(address).encode()).digest()[0]  # noqa: S324
 
 
 class Replica:
     """One node's copy of a partition, with its sorted index entries."""
 
     def __init__(self, first):
-        self.held = {}  # at -> Siblings
+        self.objects = {}  # (type, bucket, key) -> Siblings
         self._first = first
         # (type, bucket, first partition, field, value, key)
         self._postings = SortedList()
 
-    def put(self, at, found):
+    def put(self, address, stored):
         before, now = (
-            self._postings_of(at, siblings)
-            for siblings in (self.held.get(at), found)
+            self._postings_of(address, siblings)
+            for siblings in (self.objects.get(address), stored)
         )
-        self.held[at] = found
+        self.objects[address] = stored
         for posting in before - now:
             self._postings.remove(posting)
         self._postings.update(now - before)
 
-    def _postings_of(self, at, siblings):
+    def _postings_of(self, address, siblings):
         contents = siblings.values.values() if siblings else ()
-        kind, bucket, key = at
+        kind, bucket, key = address
         entries = {entry for content in contents for entry in content.indexes}
         if contents:  # tombstones are listed too
             entries.add((b'$key', key))
         return {
-            (kind, bucket, self._first(at), name, value, key)
+            (kind, bucket, self._first(address), name, value, key)
             for name, value in entries
         }
 
@@ -131,7 +131,7 @@ class Replica:
         for *_, value, key in self._postings.irange(
             (*index, low), (*index, high + b'\0'), (True, False)
         ):
-            if not self.held[(*index[:2], key)].is_gone(now):
+            if not self.objects[(*index[:2], key)].is_gone(now):
                 yield value, key
 
 
@@ -139,10 +139,10 @@ class Ring:
     """Numbered nodes that hold partitions as primaries or fallbacks.
 
     ``killed`` nodes are known to be down. ``hung`` nodes appear to be up but
-    never respond. ``apart`` nodes are partitioned from the rest; see also
-    ``partition``. While ``loses`` is true, a put reaches only the replicas
-    that it waits for: Riak sends it to all replicas but does not confirm
-    delivery. ``bitcask`` nodes have no secondary indexes.
+    never respond. ``partitioned`` nodes cannot reach the rest; see also
+    ``partition``. While ``drops_messages`` is true, a put reaches only the
+    replicas that it waits for: Riak sends it to all replicas but does not
+    confirm delivery. ``bitcask`` nodes have no secondary indexes.
     """
 
     def __init__(self, nodes):
@@ -150,13 +150,13 @@ class Ring:
         self.partitions = 4 * nodes  # so that no node has one twice
         self.killed = set()
         self.hung = set()
-        self.apart = set()
+        self.partitioned = set()
         self.bitcask = set()
-        self.loses = False
+        self.drops_messages = False
         self._detected_at = 0.0
         self._skipped = 0.0
         self.properties = {}  # (type, bucket) -> overrides
-        self._held = [
+        self._stores = [
             collections.defaultdict(functools.partial(Replica, self._first))
             for _ in range(nodes)
         ]
@@ -174,13 +174,14 @@ class Ring:
         """Begin a network partition as a real one begins.
 
         Each side considers the other side hung for ``DETECTION_SECONDS``.
-        Assigning ``apart`` instead gives a partition that is already detected.
+        Assigning ``partitioned`` instead gives a partition that is already
+        detected.
         """
-        self.apart = set(nodes)
+        self.partitioned = set(nodes)
         self._detected_at = self.now() + DETECTION_SECONDS
 
     def _is_connected(self, one, other):
-        return (one in self.apart) == (other in self.apart)
+        return (one in self.partitioned) == (other in self.partitioned)
 
     def _sees(self, one, other):
         """Return True if ``one`` considers ``other`` to be up."""
@@ -200,40 +201,40 @@ class Ring:
             **self.properties.get((kind, bucket), {}),
         }
 
-    def _first(self, at):
-        return _place(at) % self.partitions
+    def _first(self, address):
+        return _place(address) % self.partitions
 
-    def owners(self, at):
+    def owners(self, address):
         """Return (partition, node) for each primary replica of a key."""
-        return self._from(self._first(at), *at[:2])
+        return self._preference_list(self._first(address), *address[:2])
 
-    def _from(self, first, kind, bucket):
+    def _preference_list(self, first, kind, bucket):
         return [
             ((first + n) % self.partitions, (first + n) % self.nodes)
             for n in range(self.properties_of(kind, bucket)['n_val'])
         ]
 
-    def _replicas(self, node, at):
+    def _replicas(self, node, address):
         """Return (partition, node, is primary) for each replica of a key."""
-        owners = self.owners(at)
-        spare = [
+        owners = self.owners(address)
+        fallbacks = [
             other
             for _, last in owners[-1:]
             for n in range(1, self.nodes + 1)
             if self._sees(node, other := (last + n) % self.nodes)
             and other not in {owner for _, owner in owners}
         ]
-        spare = spare or [node]
-        taken = itertools.cycle(spare)
+        fallbacks = fallbacks or [node]
+        next_fallback = itertools.cycle(fallbacks)
         return [
             (partition, owner, True)
             if self._sees(node, owner)
-            else (partition, next(taken), False)
+            else (partition, next(next_fallback), False)
             for partition, owner in owners
         ]
 
-    def _asked(self, node, at, owners_needed, needed, name):
-        replicas = self._replicas(node, at)
+    def _quorum(self, node, address, owners_needed, needed, name):
+        replicas = self._replicas(node, address)
         owners = sum(owner for *_, owner in replicas)
         if owners < owners_needed:
             raise Refused(
@@ -258,30 +259,32 @@ class Ring:
             len(answered) >= needed
             and sum(owner for *_, owner in answered) >= owners_needed
         )
-        return answered if self.loses else answering, answered, enough
+        return answered if self.drops_messages else answering, answered, enough
 
-    def get(self, node, at, r, pr):
-        answering, answered, enough = self._asked(node, at, pr, r, 'r')
+    def get(self, node, address, r, pr):
+        answering, answered, enough = self._quorum(node, address, pr, r, 'r')
         if not enough:
             raise Refused('timeout')
         siblings = Siblings()
-        for partition, holder, _ in answered:
-            siblings = siblings.merged(self._at(holder, partition, at))
+        for partition, host, _ in answered:
+            siblings = siblings.merged(
+                self._siblings_at(host, partition, address)
+            )
         if not siblings.is_gone(self.now()):
-            self._spread(answering, at, siblings)  # read repair
+            self._replicate(answering, address, siblings)  # read repair
         return siblings
 
-    def put(self, node, at, context, content, w, pw):
-        properties = self.properties_of(*at[:2])
-        answering, answered, enough = self._asked(node, at, pw, w, 'w')
+    def put(self, node, address, context, content, w, pw):
+        properties = self.properties_of(*address[:2])
+        answering, answered, enough = self._quorum(node, address, pw, w, 'w')
         if answered:
             # The receiving node coordinates if it has a replica, even as a
             # fallback.
-            partition, holder, _ = next(
+            partition, host, _ = next(
                 (candidate for candidate in answered if candidate[1] == node),
                 answered[0],
             )
-            siblings = self._at(holder, partition, at)
+            siblings = self._siblings_at(host, partition, address)
             if siblings.values and siblings.is_gone(self.now()):
                 siblings = Siblings(seen=dict(siblings.seen))
             # A replica without the key uses a new actor ID, because it may
@@ -290,48 +293,52 @@ class Ring:
                 (
                     name
                     for name in siblings.seen
-                    if name.startswith(f'{holder}/{partition}/')
+                    if name.startswith(f'{host}/{partition}/')
                 ),
-                f'{holder}/{partition}/{next(self._turn)}',
+                f'{host}/{partition}/{next(self._turn)}',
             )
             siblings = siblings.merged(Siblings())
             siblings.put(name, context, content, properties)
             if len(siblings.values) > MAX_SIBLINGS:
                 raise Refused(f'{{too_many_siblings,{len(siblings.values)}}}')
-            self._spread(answering, at, siblings)
+            self._replicate(answering, address, siblings)
         if not enough:
             # Partial writes are not rolled back.
             raise Refused('timeout')
         return siblings
 
-    def _at(self, node, partition, at):
-        return self._held[node][partition].held.get(at) or Siblings()
+    def _siblings_at(self, node, partition, address):
+        return self._stores[node][partition].objects.get(address) or Siblings()
 
-    def _spread(self, replicas, at, siblings):
-        for partition, holder, _ in replicas:
-            replica = self._held[holder][partition]
-            here = replica.held.get(at)
-            replica.put(at, siblings.merged(here) if here else siblings)
+    def _replicate(self, replicas, address, siblings):
+        for partition, host, _ in replicas:
+            replica = self._stores[host][partition]
+            present = replica.objects.get(address)
+            replica.put(
+                address, siblings.merged(present) if present else siblings
+            )
 
     def wipe(self, node):
         """Discard the data of a node, as a new disk does."""
-        self._held[node].clear()
+        self._stores[node].clear()
 
     def hand_off(self):
         """Move the data of fallback nodes to the primaries that are
         reachable.
         """
         for node in range(self.nodes):
-            for partition in list(self._held[node]):
+            for partition in list(self._stores[node]):
                 owner = partition % self.nodes
                 if (
                     owner != node
                     and owner not in self.killed
                     and self._is_connected(node, owner)
                 ):
-                    given = self._held[node].pop(partition).held
-                    for at, found in given.items():
-                        self._spread([(partition, owner, True)], at, found)
+                    moved = self._stores[node].pop(partition).objects
+                    for address, stored in moved.items():
+                        self._replicate(
+                            [(partition, owner, True)], address, stored
+                        )
 
     def coverage(self, node, kind, bucket, name, low, high):
         """Return sorted (value, key) pairs from one replica per partition,
@@ -345,20 +352,20 @@ class Ring:
         for first in range(self.partitions):
             seen = [
                 candidate
-                for candidate in self._from(first, kind, bucket)
+                for candidate in self._preference_list(first, kind, bucket)
                 if self._sees(node, candidate[1])
             ]
             if not seen:
                 raise Refused('insufficient_vnodes_available')
-            partition, holder = seen[turn % len(seen)]
-            if not self._responds(node, holder):
+            partition, host = seen[turn % len(seen)]
+            if not self._responds(node, host):
                 raise Refused('timeout')
-            if holder in self.bitcask:
+            if host in self.bitcask:
                 raise Refused(
                     '{error,{indexes_not_supported,riak_kv_bitcask_backend}}'
                 )
             parts.append(
-                self._held[holder][partition].entries(
+                self._stores[host][partition].entries(
                     (kind, bucket, first, name), low, high, self.now()
                 )
             )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Replays exchanges with a real Riak cluster against the stand-in.
+"""Replays exchanges with a real Riak cluster against the simulator.
 
 ``tests/data/riak-transcripts.json`` contains the recordings and describes
 their format.
@@ -148,7 +148,7 @@ def _key(ring, scene, name):
 def differences(cluster, scene):
     """Replay a scene on a fresh five-node cluster.
 
-    :returns: (recorded answer, stand-in's answer) by step number, for the
+    :returns: (recorded answer, simulator's answer) by step number, for the
         steps at which they differ
     """
     answers, differing = {}, {}

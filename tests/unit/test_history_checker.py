@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from studylib.history import checker, events, register
-from studylib.history.events import REFUSED, UNKNOWN, Event
+from studylib.history.events import OK, REFUSED, UNKNOWN, Event
 
 from tests.support import history_faults
 
@@ -44,6 +44,23 @@ def test_a_planted_fault_is_found(fault, rule):
         history_faults.check_found(entry, fault, rule, limit)
         for entry in SOUND
     )
+
+
+@pytest.mark.parametrize(
+    'first, second, is_wrong',
+    [(OK, OK, True), (UNKNOWN, OK, True), (OK, UNKNOWN, False)],
+)
+def test_a_shared_backend_shows_the_last_acknowledged_write_everywhere(
+    first, second, is_wrong
+):
+    history = [
+        at(1, 'set', 'p', 'old', outcome=first),
+        at(2, 'set', 'p', 'new', outcome=second),
+        at(3, 'show', 'r', shown=showing('old')),
+        at(4, 'final', 'r', shown=showing('new')),
+    ]
+    assert not checker.violations(history)
+    assert bool(checker.violations(history, is_shared=True)) == is_wrong
 
 
 def test_the_writes_that_real_sites_once_lost_are_found():

@@ -69,6 +69,20 @@ class _Image:
         ]
 
 
+class _SharedImage(_Image):
+    """The events of one image in a backend that all sites share.
+
+    Every site sees an acknowledged write at once. A failed write may appear
+    and disappear, but cannot replace a write that began after the failure.
+    """
+
+    def may_see(self, later: Event, write: Event) -> bool:
+        return later is not write and later.ended >= write.began
+
+    def must_see(self, later: Event, write: Event) -> bool:
+        return write.outcome == OK and write.ended < later.began
+
+
 def _values(read: Event) -> set[str]:
     if not (shown := read.shown):
         return set()
@@ -172,8 +186,14 @@ RULES = {
 }
 
 
-def violations(history: list[Event]) -> list[Violation]:
-    """Return the first violation of each rule by each image."""
+def violations(
+    history: list[Event], is_shared: bool = False
+) -> list[Violation]:
+    """Return the first violation of each rule by each image.
+
+    :param is_shared: the sites share a backend with quorums, such as Riak
+    """
+    image_class = _SharedImage if is_shared else _Image
     cuts = [event for event in history if event.kind == 'cut']
     images = collections.defaultdict(list)
     for event in history:
@@ -182,6 +202,6 @@ def violations(history: list[Event]) -> list[Violation]:
     return [
         Violation(rule, image, text)
         for image, events in images.items()
-        for rule, broken in RULES.items()
-        if (text := next(broken(_Image(events, cuts)), None))
+        for rule, check in RULES.items()
+        if (text := next(check(image_class(events, cuts)), None))
     ]

@@ -27,9 +27,9 @@ Exits with status 1 if a rule was violated.
 """
 
 
-def add(which):
+def add(subparsers):
     """Add the subcommands to argparse subparsers; return their parsers."""
-    partitions = which.add_parser(
+    partitions = subparsers.add_parser(
         'partitions',
         help='check consistency under partitions, kills, full disks and '
         'other faults',
@@ -67,7 +67,9 @@ def add(which):
         help='directory for the histories (default: %(default)s)',
     )
     partitions.set_defaults(run=_partitions)
-    check = which.add_parser('check', help='check recorded histories again')
+    check = subparsers.add_parser(
+        'check', help='check recorded histories again'
+    )
     check.add_argument('files', type=Path, nargs='+', metavar='FILE')
     check.set_defaults(run=_check)
     return partitions, check
@@ -80,7 +82,7 @@ def _check_history(path):
         event.outcome for event in history if event.client
     )
     counts = ', '.join(f'{outcomes[name]} {name}' for name in sorted(outcomes))
-    lines = [f'{path.stem}: {counts}: {"BROKEN" if violations else "holds"}']
+    lines = [f'{path.stem}: {counts}: {"FAILED" if violations else "passed"}']
     lines += [
         f'  {rule}, image {image}: {text}' for rule, image, text in violations
     ]
@@ -96,17 +98,17 @@ def _print_summary(results, options):
     summary = {
         'runs': len(results),
         'requests': sum(result['requests'].total() for result in results),
-        'broken': sum(bool(result['violations']) for result in results),
+        'failed': sum(bool(result['violations']) for result in results),
     }
     if options.format == 'json':
         print(json.dumps({'summary': summary, 'runs': results}))
     else:
         print(
-            '{runs} runs, {requests} requests: {broken} broken'.format_map(
+            '{runs} runs, {requests} requests: {failed} failed'.format_map(
                 summary
             )
         )
-    return 1 if summary['broken'] else 0
+    return 1 if summary['failed'] else 0
 
 
 def _check(options):

@@ -24,9 +24,11 @@ _WEIGHTS = {
     'download': 2,
     'delete': 0.5,
 }
-_PER_SITE = 2
-_RECENT = 8
-_PAUSE = 0.3
+_CLIENTS_PER_SITE = 2
+# The clients use only this many of the newest images, to cause conflicts.
+_RECENT_IMAGES = 8
+# The longest pause between the requests of one client, at the start.
+_PAUSE_SECONDS = 0.3
 _TIMEOUT_SECONDS = 10.0
 
 
@@ -54,12 +56,12 @@ class Recorder:
     def __init__(self):
         self.history: list[Event] = []
         self.images: list[str] = []
-        self._zero = time.monotonic()
+        self._started = time.monotonic()
 
     def now(self) -> float:
-        return round(time.monotonic() - self._zero, 6)
+        return round(time.monotonic() - self._started, 6)
 
-    def ask(
+    def request(
         self, user: User, site, kind, image, value=None, client=''
     ) -> Event:
         """Send a request; return its event without adding it to the history.
@@ -98,67 +100,71 @@ class Recorder:
 
         Otherwise a site that restarts on a small machine would never catch up.
         """
-        return _PAUSE * min(10, max(1, len(self.history) / 100) ** 3)
+        return _PAUSE_SECONDS * min(10, max(1, len(self.history) / 100) ** 3)
 
-    def _work(self, site, endpoint, client, rng, over):
+    def _run_client(self, site, endpoint, client, rng, stop):
         user, kind = User(endpoint, _TIMEOUT_SECONDS), 'create'
-        while not over.wait(rng.uniform(0, self._pause)):
+        while not stop.wait(rng.uniform(0, self._pause)):
             value: str | bytes | None = None
             if kind == 'create':
                 image = str(uuid.uuid4())  # Ids can't be used again.
                 self.images.append(image)
             else:
-                image = rng.choice(self.images[-_RECENT:])
+                image = rng.choice(self.images[-_RECENT_IMAGES:])
             if kind == 'upload':
                 value = rng.randbytes(rng.randrange(20_000, 100_000))
             elif kind in ('set', 'tag'):
                 value = f'{client}-{rng.getrandbits(48):x}'
             self.history.append(
-                self.ask(user, site, kind, image, value, client)
+                self.request(user, site, kind, image, value, client)
             )
             (kind,) = rng.choices(list(_WEIGHTS), list(_WEIGHTS.values()))
 
     @contextlib.contextmanager
-    def at_work(self, endpoints: dict[str, str], seed: int) -> Iterator[None]:
+    def running(self, endpoints: dict[str, str], seed: int) -> Iterator[None]:
         """Run clients in the background for the duration of the block."""
-        over = threading.Event()
+        stop = threading.Event()
         clients = {
-            f'{site}{n}': site for site in endpoints for n in range(_PER_SITE)
+            f'{site}{n}': site
+            for site in endpoints
+            for n in range(_CLIENTS_PER_SITE)
         }
         with ThreadPoolExecutor(len(clients)) as pool:
-            working = [
+            futures = [
                 pool.submit(
-                    self._work,
+                    self._run_client,
                     site,
                     endpoints[site],
                     name,
                     random.Random(f'{seed}/{name}'),
-                    over,
+                    stop,
                 )
                 for name, site in clients.items()
             ]
             try:
                 yield
             finally:
-                over.set()
-        for each in working:
+                stop.set()
+        for each in futures:
             each.result()
 
-    def look_at_last(self, endpoints: dict[str, str], seconds: float) -> None:
+    def read_final_state(
+        self, endpoints: dict[str, str], seconds: float
+    ) -> None:
         """Record final reads, once all sites agree or after ``seconds``."""
         end = time.monotonic() + seconds
-        users = {site: User(its) for site, its in endpoints.items()}
+        users = {site: User(url) for site, url in endpoints.items()}
         for image in self.images:
             while True:
                 finals = [
-                    self.ask(user, site, 'final', image)
+                    self.request(user, site, 'final', image)
                     for site, user in users.items()
                 ]
-                responses = [(its.outcome, its.shown) for its in finals]
+                responses = [(each.outcome, each.shown) for each in finals]
                 if (
                     responses.count((OK, finals[0].shown)) == len(responses)
                     or time.monotonic() > end
                 ):
                     break
-                time.sleep(_PAUSE)
+                time.sleep(_PAUSE_SECONDS)
             self.history += finals

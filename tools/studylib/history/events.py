@@ -6,11 +6,12 @@ import json
 import math
 from pathlib import Path
 
-OK, REFUSED, UNKNOWN = 'ok', 'refused', 'unknown'
-"""Success, HTTP 4xx, or an unknown outcome (HTTP 5xx or no response).
-
-A request with an unknown outcome may take effect at any later time, or never.
-"""
+OK = 'ok'
+"""The request succeeded."""
+REFUSED = 'refused'
+"""The request had no effect: HTTP 4xx, or no connection."""
+UNKNOWN = 'unknown'
+"""HTTP 5xx or no response. The request may take effect later, or never."""
 
 
 @dataclasses.dataclass(frozen=True)

@@ -92,15 +92,15 @@ def kill(lab, rng, recorder):
 
 def disk_full(lab, rng, recorder):
     """Fill a site's disk completely."""
-    taken = lab.directory / SMALL_DISK / 'ballast'
+    ballast = lab.directory / SMALL_DISK / 'ballast'
     with (
         contextlib.suppress(OSError),
         open('/dev/zero', 'rb') as zeros,
-        open(taken, 'wb') as file,
+        open(ballast, 'wb') as file,
     ):
         shutil.copyfileobj(zeros, file)
     yield
-    taken.unlink()
+    ballast.unlink()
     # Redis exits if it cannot sync its log. In production systemd restarts it.
     if lab.state['metadata'] == 'redis':
         lab.kill(SMALL_DISK, 'redis')

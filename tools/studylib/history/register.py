@@ -29,10 +29,12 @@ def program() -> Path:
     go = shutil.which('go') or shutil.which('/usr/local/go/bin/go')
     if not go:
         raise processes.LabError('the checker needs Go 1.20 or later on PATH')
-    made = environments.TOP / '.cache' / 'linearizable'
+    binary = environments.TOP / '.cache' / 'linearizable'
     source = environments.TOP / 'tools' / 'linearizable'
-    processes.check([go, 'build', '-C', source, '-buildvcs=false', '-o', made])
-    return made
+    processes.check(
+        [go, 'build', '-C', source, '-buildvcs=false', '-o', binary]
+    )
+    return binary
 
 
 def _operation(event: Event) -> dict | None:

@@ -12,9 +12,12 @@ from studylib.history import checker, nemeses, register
 from studylib.history.clients import Recorder
 from studylib.history.events import OK, Event
 
-_SETTLING = 180.0
-_BEFORE, _DURING = 15, 30
-"""Number of responses to wait for before and during a fault."""
+# The longest wait for responses, or for the sites to converge.
+_TIMEOUT_SECONDS = 180.0
+# The number of responses to wait for before a fault, and after it.
+_RESPONSES_WITHOUT_FAULT = 15
+# The number of responses to wait for during a fault.
+_RESPONSES_DURING_FAULT = 30
 
 
 def lab_for(nemesis: str, engine: str, directory: Path) -> Lab:
@@ -44,23 +47,27 @@ def record(lab: Lab, nemesis, seed: int) -> list[Event]:
     """
     rng, recorder = random.Random(seed), Recorder()
 
-    def let_work(answers):
-        goal = len(recorder.history) + answers
+    def wait_for_responses(count):
+        goal = len(recorder.history) + count
         processes.wait_for(
-            lambda: len(recorder.history) >= goal, 'clients work', _SETTLING
+            lambda: len(recorder.history) >= goal,
+            'clients work',
+            _TIMEOUT_SECONDS,
         )
 
     def endpoints(*names):
         return {name: lab.sites[name]['endpoint'] for name in names}
 
-    with recorder.at_work(endpoints(*nemeses.SITES), seed):
-        let_work(_BEFORE)
+    with recorder.running(endpoints(*nemeses.SITES), seed):
+        wait_for_responses(_RESPONSES_WITHOUT_FAULT)
         for _ in nemesis(lab, rng, recorder):
-            let_work(_DURING)
+            wait_for_responses(_RESPONSES_DURING_FAULT)
             time.sleep(rng.uniform(0, 1))
-        let_work(_BEFORE)
+        wait_for_responses(_RESPONSES_WITHOUT_FAULT)
     newest = list(lab.sites)[-1]
-    recorder.look_at_last(endpoints(*nemeses.SITES, newest), _SETTLING)
+    recorder.read_final_state(
+        endpoints(*nemeses.SITES, newest), _TIMEOUT_SECONDS
+    )
     return recorder.history
 
 
