@@ -9,7 +9,7 @@ from webob import exc
 
 from glance_geo.core.records import codec, limits
 from glance_geo.db.records.limits import WriteLimiter
-from tests.histories.world import World, user
+from tests.support.metadata_sites import World, user
 from tests.support.stored_records import digest_of
 
 GREEDY = 'greedy'

@@ -20,7 +20,6 @@ from glance_geo.db.migration import read_only
 from glance_geo.operations import quarantine
 from glance_geo.replication.rpc import framing
 from glance_geo.replication.sync import gc
-from tests.histories.world import user
 from tests.hostile import greedy
 from tests.hostile.greedy import (
     GREEDY,
@@ -37,6 +36,7 @@ from tests.hostile.greedy import (
     unbounded,
 )
 from tests.support.large_records import import_lock, member
+from tests.support.metadata_sites import user
 from tests.support.stored_records import digest_of
 from tests.support.tiers import variants
 

@@ -12,8 +12,8 @@ from glance_geo.core.placement import defaults, inheritance
 from glance_geo.core.placement.policy import PROPERTIES, decide
 from glance_geo.core.placement.rules import parse_rule
 from glance_geo.db import api, policies
-from tests.histories.world import ADMIN
 from tests.support.locations import announce
+from tests.support.metadata_sites import ADMIN
 
 ID = '00000000-0000-4000-8000-000000000000'
 SET = 'geo:set_placement'

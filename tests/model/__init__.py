@@ -11,6 +11,7 @@ checks the guarantees. FoundationDB and TigerBeetle are tested in this way.
 - ``disks``: disk faults
 - ``thief``: the attacks of a stolen edge site
 - ``ledger``: the expected state of each image
+- ``merging``: concurrent edits, and the merge rules
 - ``checks``: compares the cloud with the ledger
 - ``health``: compares each node's health with the truth, during faults
 

@@ -1,15 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """The steps of a history: user requests, operator commands and faults.
 
-Each action receives a node, an image or None, and the step's ``Choices``. It does
-nothing if it does not apply, so that any subset of a history is a history.
-The cloud may refuse any request or command. If it reports success, the action
-checks the effect, or records in the ledger what must hold from then on.
+Each action receives a node, an image or None, and the step's ``Choices``. It
+does nothing if it does not apply, so that any subset of a history is a
+history. The cloud may refuse any request or command. If it reports success,
+the action checks the effect, or records in the ledger what must hold from then
+on.
 """
 
 import contextlib
 import dataclasses
 import hashlib
+import itertools
 
 from geolab import uploads
 
@@ -20,6 +22,7 @@ from glance_geo.operations.adoption.cleanup import OldCopyDeleter
 from glance_geo.operations.adoption.copier import ImageCopier
 from glance_geo.operations.adoption.verification import GeoStore
 from tests.cloud.images import RequestFailed
+from tests.model import merging
 from tests.model.disks import refuses_to_start, unmounted
 from tests.model.health import HealthCheck
 from tests.model.ledger import (
@@ -85,11 +88,13 @@ class Actions:
     :ivar label: the label of an image that the current step creates
     :ivar pending: the future of each concurrent request, which yields image
         data or None, and the image
+    :ivar edits: the acknowledged edits that the merge rules apply to
     """
 
     def __init__(self, cloud, ledger):
         self.label = 0
         self.pending = []
+        self.edits = merging.Edits(ledger)
         self._cloud, self._ledger = cloud, ledger
         self._require = ledger.require
         self._backups = {}
@@ -252,6 +257,47 @@ class Actions:
             image.is_in_trash = was_active
         image.deleted_by.append(node)
         self._excuse_early_purges()
+
+    @action(2, needs_image=True)
+    def edit(self, node, image, rng):
+        """Change an attribute, a property, a tag or a member."""
+        field = rng.pick('field', list(merging.FIELDS))
+        value = rng.pick('value', merging.FIELDS[field])
+        self.edits.edit(node, image, field, value)
+
+    @action(3, needs_image=True)
+    def edit_concurrently(self, node, image, rng):
+        """Change every field twice at each of two disconnected sites."""
+        other = rng.pick_node('other', self._others(node))
+        with self._disconnected(node):
+            for field, values in merging.FIELDS.items():
+                plans = list(itertools.product(values, repeat=4))
+                for editor, value in zip(
+                    (node, node, other, other),
+                    rng.pick(field, plans),
+                    strict=True,
+                ):
+                    self.edits.edit(editor, image, field, value)
+
+    @action(2)
+    def toggle_namespace(self, node, _, rng):
+        """Create or delete a namespace at two disconnected sites."""
+        other = rng.pick_node('other', self._others(node))
+        count = rng.pick('count', (1, 2, 3))
+        with self._disconnected(node):
+            for number, editor in enumerate((other, *count * [node])):
+                merging.toggle_namespace(
+                    self._ledger, editor, f'{self.label}.{number}'
+                )
+
+    @contextlib.contextmanager
+    def _disconnected(self, node):
+        before = set(self._cloud.cuts)
+        self._cloud.isolate(node)
+        try:
+            yield
+        finally:
+            self._cloud.cuts &= before
 
     # -- operators: image data --------------------------------------------
     @action(4, needs_image=True)
@@ -727,11 +773,9 @@ class Actions:
 
     @action(0.5, is_fault=True)
     def flap(self, node, _, rng):
-        before = set(self._cloud.cuts)
         for _ in range(rng.randrange(3, 10)):
-            self._cloud.isolate(node)
-            self._cloud.sleep(rng.uniform(0.05, 0.3))
-            self._cloud.cuts &= before
+            with self._disconnected(node):
+                self._cloud.sleep(rng.uniform(0.05, 0.3))
             self._cloud.sleep(rng.uniform(0.05, 0.5))
 
     @action(1, is_fault=True)

@@ -8,7 +8,7 @@ from glance_geo.core.records import digests
 from glance_geo.core.roles import Role
 from glance_geo.replication.monitoring import metrics
 from tests.cloud.images import RequestFailed
-from tests.model import thief
+from tests.model import merging, thief
 from tests.model.actions import SETTLE_SECONDS
 from tests.model.ledger import ATTRIBUTES, shown_at, values_at
 
@@ -129,6 +129,9 @@ class Checks:
             'P4: all sites show the same metadata', self._divergence
         )
         self._check_acknowledged_writes()
+        for node in self._cloud:
+            self._actions.edits.check(node)
+            merging.check_namespaces(self._ledger, node)
         self._review_quarantine()
         self._eventually('P8: garbage collection runs', self._blocked_stores)
         self._restore_trash()
@@ -172,7 +175,8 @@ class Checks:
         def summary(node):
             return {
                 record.key: digests.digest(record)
-                for record in node.records.list('image')
+                for kind in ('image', 'namespace')
+                for record in node.records.list(kind)
                 if not node.records.gc.is_deleted_or_expired(record)
             }.items()
 

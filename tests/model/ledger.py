@@ -154,6 +154,8 @@ class Ledger:
     :ivar zones: the zone of each site
     :ivar second_uploads: uploads to images that had data at another site,
         which must reappear under new IDs
+    :ivar namespaces: the labels of the namespaces that must exist
+    :ivar deleted_namespaces: the labels of those that must not exist
     :ivar removed: the names of the sites and nodes that were removed
     :ivar lost_retirements: the sites whose retirement was lost with the only
         site that knew of it
@@ -165,6 +167,8 @@ class Ledger:
         self.zones = zones
         self.images: dict[int, Image] = {}
         self.second_uploads: list[Image] = []
+        self.namespaces: set[str] = set()
+        self.deleted_namespaces: set[str] = set()
         self.removed: set[str] = set()
         self.lost_retirements: set[str] = set()
         self.restored = set()
@@ -210,9 +214,23 @@ class Ledger:
             for node in survivors:
                 seen = join(seen, writes_at(node, image))
             image.is_uncertain |= not includes(seen, writes_at(victim, image))
+        if any(
+            not any(
+                (copy := node.records.get(record.kind, record.id))
+                and includes(copy.seen, record.seen)
+                for node in survivors
+            )
+            for record in victim.records.everything()
+            if record.kind == 'namespace'
+        ):
+            self._forget_namespaces()
         self.lost_retirements |= retired_at(victim).difference(
             *map(retired_at, survivors)
         )
+
+    def _forget_namespaces(self):
+        self.namespaces.clear()
+        self.deleted_namespaces.clear()
 
     def record_lost_data(self, survivors):
         """Note the images that a fault has destroyed."""
@@ -224,6 +242,7 @@ class Ledger:
         """Give up a site's disks, and all that a revert will undo."""
         nodes = [node for node in self._cloud if node.site == site]
         self.stolen.add(site)
+        self._forget_namespaces()
         self.record_lost_metadata(nodes[0], self.honest)
         has_lost_log = any(node.role is Role.CORE for node in self.restored)
         for image in (*self, *self.second_uploads):

@@ -5,9 +5,17 @@ import time
 
 import pytest
 
-from glance_geo.core.records import authority, trash, uploads, versions
+from glance_geo.core.records import (
+    authority,
+    collisions,
+    resolution,
+    trash,
+    uploads,
+    versions,
+)
 from glance_geo.core.records.observed_time import START_US, ObservedTime
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.db.calls import rows
 from glance_geo.db.records import observed_clock
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
@@ -35,6 +43,23 @@ _THEFT = short(
     'report_false_replicas nantes',
     'forge_records nantes',
     seed=2,
+)
+
+
+_CONCURRENT_EDITS = short(
+    'create rennes',
+    step('edit rennes', field='tag', value=True),
+    step('edit rennes', field='member', value=True),
+    step(
+        'edit_concurrently rennes',
+        other='nantes',
+        color=('red', 'green', 'blue', 'blue'),
+        min_disk=(1, 2, 3, 2),
+        visibility=('public', 'public', 'private', 'private'),
+        tag=(False, True, False, False),
+        member=(False, False, False, True),
+    ),
+    step('toggle_namespace paris', other='rennes', count=3),
 )
 
 
@@ -76,6 +101,18 @@ def test_a_thief_is_contained():
     history.run(_THEFT, KNOWN_FAULTS)
 
 
+def test_concurrent_edits_follow_the_merge_rules():
+    history.run(_CONCURRENT_EDITS, KNOWN_FAULTS)
+
+
+def _show_the_latest(field, siblings, resolve=resolution.resolve):
+    return resolve('name' if field == 'visibility' else field, siblings)
+
+
+def _drop_displaced(local, incoming, reconcile=collisions.reconcile):
+    return reconcile(local, incoming)[:1]
+
+
 def _home_of(record):
     home = resolved_values(record).get('home')
     return home or (record.creation and record.creation.site)
@@ -95,6 +132,9 @@ _ALL_RIGHTS = authority, 'denials', lambda *_: {}
 _WALL_CLOCK = observed_clock, '_parse', _wall_time
 _FIRST_ARRIVAL_WINS = versions, '_supersedes', _is_not_older
 _ANY_UPLOAD_WINS = uploads, 'keep_first', lambda merged, _: merged
+_LATEST_VISIBILITY = resolution, 'resolve', _show_the_latest
+_NO_CONFLICTS = rows, 'conflicts', lambda *_: {}
+_NO_DISPLACEMENT = collisions, 'reconcile', _drop_displaced
 _SLOW_ALERTS = availability, '_GRACE_SECONDS', 600
 _NO_TEST_WRITES = ChunkStore, 'probe', lambda _: None
 _HASTY_ALERTS = backlog, '_follow', lambda *_: backlog._Backlog({}, 1, -1e9)
@@ -149,6 +189,24 @@ _HASTY_ALERTS = backlog, '_follow', lambda *_: backlog._Backlog({}, 1, -1e9)
             ),
             'P4',
             id='acceptance does not depend on the arrival order',
+        ),
+        pytest.param(
+            _LATEST_VISIBILITY,
+            _CONCURRENT_EDITS,
+            'P4: concurrent edits',
+            id='the narrower visibility wins',
+        ),
+        pytest.param(
+            _NO_CONFLICTS,
+            _CONCURRENT_EDITS,
+            'P4: exactly the concurrent values',
+            id='concurrent values are kept',
+        ),
+        pytest.param(
+            _NO_DISPLACEMENT,
+            _CONCURRENT_EDITS,
+            'P4: each namespace',
+            id='a displaced namespace is kept',
         ),
         pytest.param(
             _SLOW_ALERTS,

@@ -35,9 +35,9 @@ SHARDS = (
     ),
     Shard(
         'metadata',
-        40,
-        'histories, property tests and unit tests with new seeds',
-        ('unit/', 'property/', 'histories/'),
+        20,
+        'property tests and unit tests with new seeds',
+        ('unit/', 'property/'),
     ),
     Shard(
         'agents',

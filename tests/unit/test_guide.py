@@ -8,7 +8,7 @@ from tests.support import documents
 from tests.support.documents import ROOT
 
 MANUAL = ROOT / 'doc' / 'source'
-PAGES_ABOUT_TESTS = {'faults', 'glance-tests', 'guarantees', 'histories'}
+PAGES_ABOUT_TESTS = {'faults', 'glance-tests', 'guarantees'}
 
 
 def test_only_pages_about_tests_name_tests():

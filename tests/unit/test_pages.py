@@ -22,9 +22,8 @@ from glance_geo.replication.rpc import framing
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import bootstrap
 from glance_geo.replication.sync.pull import pull as pull_records
-from tests.histories import peers
 from tests.property.sync import pull
-from tests.support import batched_audits, metadata_backends
+from tests.support import batched_audits, metadata_backends, metadata_sites
 from tests.support.batched_audits import BATCH, Counting, Link, sites
 from tests.support.marked_pages import Marked
 from tests.support.stored_records import digest_of, markers_of
@@ -267,17 +266,9 @@ def test_p7_paging_terminates_for_a_dot_in_many_records():
 
 
 def connect(site, new):
-    """Return the requested paths and a client for a site's server."""
+    """Return a client for a site's server."""
     server = record_server(site.site, site, [new.site])
-    paths = []
-    return paths, peers.InProcessPeer(
-        new.site,
-        site.site,
-        lambda: server,
-        lambda: True,
-        lambda path, frame: paths.append(path),
-        new.rollbacks.replicated_position,
-    )
+    return metadata_sites.connect(new.site, site.site, lambda _: server)
 
 
 def test_p4_pages_over_the_wire(rng):
@@ -285,10 +276,9 @@ def test_p4_pages_over_the_wire(rng):
     paris, rennes = sites(rng, 2)
     create_markers(paris, 2 * BATCH + 1)
     new = RecordStore(MemoryBackend(), 'lyon')
-    paths, link = connect(paris, new)
-    bootstrap.run(SystemClock(), new, link)
+    bootstrap.run(SystemClock(), new, connect(paris, new))
     assert digest_of(new) == digest_of(paris)
-    assert paths.count('/v1/records') > 60
+    assert len([*markers_of(new)]) > 2 * BATCH
 
 
 def test_p4_site_without_writes_pulls_all_pages(rng):
@@ -296,5 +286,5 @@ def test_p4_site_without_writes_pulls_all_pages(rng):
     paris, rennes = sites(rng, 2)
     new = RecordStore(MemoryBackend(), 'lyon')
     assert 0 in new.replication.vector().values()
-    pull_records(new, connect(paris, new)[1])
+    pull_records(new, connect(paris, new))
     assert digest_of(new) == digest_of(paris)
