@@ -32,8 +32,6 @@ from glance_geo.replication.sync.pull import pull
 
 _START_MS = 1_790_000_000_000
 _TICK_MS = 10
-# A negative trash period includes the tombstones of the current instant.
-_ANY_AGE_US = -1_000_000
 
 
 def _context(**values):
@@ -160,7 +158,8 @@ class World:
         for peer in site.peers.values():
             with contextlib.suppress(errors.Unreachable):
                 gc.exchange_round(records, peer)
-        with mock.patch.object(records, 'trash_period_us', _ANY_AGE_US):
+        self.tick()  # Only a tombstone from the past is collected.
+        with mock.patch.object(records, 'trash_period_us', 0):
             gc.collect_tombstones(records, members, gc.TombstoneStats())
         gc.prune_siblings(records, name, members, random.Random())
         gc.collect_field_tombstones(records, name, members)
