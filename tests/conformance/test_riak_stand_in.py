@@ -15,7 +15,7 @@ KNOWN_DIFFERENCES = {
     'absent, written, replaced': {7: f'head: {_UNUSED}'},
     'odd index entries': {9: f'range of an integer index: {_UNUSED}'},
     'nodes [4, 5] killed, asked at node 1': {17: _WORST_ORDER},
-    'nodes [5] apart, asked at node 5': {11: _WORST_ORDER},
+    'nodes [5] partitioned, asked at node 5': {11: _WORST_ORDER},
 }
 
 

@@ -143,13 +143,13 @@ def test_p5_pulls_and_fills_need_no_advisory_record(riak, cloud, rng):
     data = rng.randbytes(8 << 20)
     pulled = paris.images.create(b'data', geo_policy='everywhere')
     filled = paris.images.create(data, geo_fill='always')
-    asked = riak.ring._asked
+    asked = riak.ring._quorum
 
     def refuse_advisory(node, at, *quorum):
         if not re.match(rb'image/|site/|.*/sites$', at[2]):
             raise Refused('{pr_val_unsatisfied,2,0}')
         return asked(node, at, *quorum)
 
-    with mock.patch.object(riak.ring, '_asked', refuse_advisory):
+    with mock.patch.object(riak.ring, '_quorum', refuse_advisory):
         assert rennes.images.download(filled, 0, 10) == data[:10]
         cloud.wait_for(lambda: rennes.has(pulled) and rennes.has(filled))

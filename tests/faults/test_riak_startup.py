@@ -12,7 +12,7 @@ DEGRADED = {
     'killed': {'killed': {3, 4}},
     'hung': {'hung': {3, 4}},
     'partitioned': {'partitioned': {0}},
-    'losing writes': {'loses': True},
+    'losing writes': {'drops_messages': True},
 }
 
 
