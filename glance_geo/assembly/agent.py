@@ -62,21 +62,6 @@ def credentials(conf: cfg.ConfigOpts) -> Credentials:
     )
 
 
-def key_files(conf: cfg.ConfigOpts) -> tuple[str, str, str, str]:
-    """Return the paths of the CA certificate, node certificate, private key
-    and location key file, in that order.
-    """
-    registration.register(conf)
-    options.check_site(conf)
-    group = conf[options.GROUP]
-    return (
-        group.ca_file,
-        group.cert_file,
-        group.key_file,
-        group.location_keys_file,
-    )
-
-
 def peer(
     conf: cfg.ConfigOpts, site: str, address: Address | None = None
 ) -> PeerClient:

@@ -14,7 +14,7 @@ formats the result.
   ``links``
 - Image commands: ``images``, ``prefetch``, ``eviction``, ``transfers``,
   ``conflicts`` and ``trash``
-- Site commands: ``sites``, ``join``, ``drain``, ``revert`` and ``nodes``
+- Site commands: ``sites``, ``drain``, ``revert`` and ``nodes``
 - Certificate and key commands: ``ca``, ``keys`` and ``location_keys``
 - Storage commands: ``store``, ``adoption``, ``backup`` and ``ipfs``
 - Metadata commands: ``metadata``, ``metadefs``, ``quarantine``, ``backend``

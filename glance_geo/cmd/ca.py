@@ -110,6 +110,10 @@ class SiteInit(confirmation.DestructiveCommand):
 
     Run this command on the machine that has the directory of the certificate
     authority (CA), once for each node. Then move the new files to the node.
+
+    To add a new site to the cloud, list a core site in the option [glance_geo]
+    peers of the new site. List the new site in the same option at that core
+    site, and restart the agent there. glance-api needs no restart.
     """
 
     examples = (

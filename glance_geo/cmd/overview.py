@@ -85,8 +85,6 @@ TOPICS = {
     ),
     'Adding and removing sites': (
         'site init',
-        'site invite',
-        'site join',
         'site admit',
         'site set',
         'site drain',

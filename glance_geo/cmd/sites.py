@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands that list, admit, retire and reinitialize sites."""
+"""Commands that list, retire, readmit and reinitialize sites."""
 
 import dataclasses
 
@@ -141,14 +141,15 @@ def _format_lost_replicas(site, replicas):
 
 
 class SiteAdmit(output.ShowOne):
-    """Admit a new site, or readmit a retired site.
+    """Readmit a retired site.
 
-    Run this command at a core site. All other sites then trust the
-    admitted site too. A site that was retired needs new keys, and must
-    reinitialize its metadata with "glance-geo site bootstrap".
+    Run this command at a core site. The retired site then needs new keys, and
+    must reinitialize its metadata with "glance-geo site bootstrap".
+
+    To add a new site, see "glance-geo site init --help".
     """
 
-    examples = ('site admit lyon', 'site admit metz --new')
+    examples = ('site admit lyon',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
@@ -156,27 +157,23 @@ class SiteAdmit(output.ShowOne):
             'site',
             metavar='SITE',
             type=site_names.parse,
-            help='Name of the site to admit',
-        )
-        parser.add_argument(
-            '--new',
-            action='store_true',
-            help='Admit a site that no other site knows yet',
+            help='Name of the retired site',
         )
         return parser
 
     def take_action(self, parsed_args):
         conf, site = self.app.configuration(), parsed_args.site
-        result = sites.admit(
-            metadata.records(conf),
+        records = metadata.records(conf)
+        must_bootstrap = sites.readmit(
+            records,
             site,
             conf[options.GROUP].site_name,
             [name for name, _, _ in agent_options.peers(conf)],
-            parsed_args.new,
         )
-        if result.rejoin_instructions is not None:
-            self.report(result.rejoin_instructions)
-        return ('Site', 'State'), (site, result.state)
+        if must_bootstrap:
+            self.report(sites.describe_rejoin(records, site))
+        state = 'admitted' if must_bootstrap else 'member'
+        return ('Site', 'State'), (site, state)
 
 
 class SiteSet(confirmation.DestructiveCommand):
@@ -241,28 +238,11 @@ class SiteResume(confirmation.DestructiveCommand):
         return ('Writable', 'Was Stale'), (True, was_stale)
 
 
-def add_export_argument(parser):
-    """Add the ``--export`` option to a command that replaces metadata.
-
-    The option names a file in which the command saves the records that only
-    this site has, before it replaces the site's metadata with a copy from
-    another site.
-    """
-    parser.add_argument(
-        '--export',
-        metavar='FILE',
-        default='unseen.geo',
-        help='New file in which to save the records that only this site has '
-        '(default: %(default)s). Its directory also needs temporary space for '
-        'the downloaded metadata.',
-    )
-
-
 class SiteBootstrap(confirmation.DestructiveCommand):
     """Replace this site's metadata with that of another site.
 
-    Use this command for a new site, for a readmitted site, or if the local
-    metadata cannot be trusted. Stop glance-api and the agent first.
+    Use this command for a readmitted site, or if the local metadata is lost or
+    cannot be trusted. Stop glance-api and the agent first.
 
     The command first downloads all metadata of the other site. If the download
     fails, nothing is changed. The command then deletes the local metadata.
@@ -290,7 +270,14 @@ class SiteBootstrap(confirmation.DestructiveCommand):
             'Use a core site if one is reachable. A readmitted site must use '
             'a core site.',
         )
-        add_export_argument(parser)
+        parser.add_argument(
+            '--export',
+            metavar='FILE',
+            default='unseen.geo',
+            help='New file in which to save the records that only this site '
+            'has (default: %(default)s). Its directory also needs temporary '
+            'space for the downloaded metadata.',
+        )
         return parser
 
     def describe_effect(self, parsed_args):
@@ -308,7 +295,9 @@ class SiteBootstrap(confirmation.DestructiveCommand):
         result = sites.bootstrap_from(
             records, peer, parsed_args.export, ProgressBars()
         )
-        report_omissions(self, result, source, parsed_args.export)
+        self.report(*_format_omissions(result, source, parsed_args.export))
+        if result.rejected or result.unreadable:
+            self.exit_code = 1
         if peer.certificate and peer.certificate.role is Role.EDGE:
             self.report(
                 f'Warning: site {source} is an edge site, so the copy may '
@@ -336,15 +325,6 @@ def _parse_source(text):
             'paris@10.0.1.1:9494'
         )
     return site_names.parse(site), address
-
-
-def report_omissions(command, result, source, export_path):
-    """Report the records that a bootstrap omitted or exported, and make the
-    command exit with status 1 if the copy is incomplete.
-    """
-    command.report(*_format_omissions(result, source, export_path))
-    if result.rejected or result.unreadable:
-        command.exit_code = 1
 
 
 def _format_omissions(result, source, export_path):

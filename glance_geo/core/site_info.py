@@ -35,7 +35,7 @@ class SiteInfo:
 
     :ivar node: the node that published the description
     :ivar record_version: the newest record format that the site can read
-    :ivar peers: the sites that this site is configured with or has invited
+    :ivar peers: the sites that this site is configured with or vouches for
     :ivar release: the installed version of glance_geo
     :ivar address: ``host:port`` of the agent on ``node``
     :ivar role: ``core`` or ``edge``; receivers check it against the signature

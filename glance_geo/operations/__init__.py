@@ -17,7 +17,6 @@ format the results. The package itself does not parse arguments or print.
 - ``quarantine``: invalid and unreadable records
 - ``barriers``: checking whether a write has reached this site
 - ``sites``: listing, admitting, retiring and bootstrapping sites
-- ``join``: inviting a new site, and accepting the invitation
 - ``drain``: copying a site's only replicas elsewhere before a shutdown
 - ``site_revert``: recovering from a compromised site
 - ``links``: latency and replication backlog between sites

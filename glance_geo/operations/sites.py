@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Manages cluster membership: lists, admits, retires and bootstraps sites."""
+"""Manages cluster membership: lists, retires, readmits and bootstraps
+sites.
+"""
 
 import dataclasses
 import difflib
@@ -14,7 +16,6 @@ from glance_geo.core.interfaces.progress import ProgressReporter
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records import validation
 from glance_geo.core.records.record import Context, Record, includes
-from glance_geo.core.roles import Role
 from glance_geo.core.status import AgentStatus, PeerStatus
 from glance_geo.db.records import limits
 from glance_geo.db.records.record_store import RecordStore
@@ -163,60 +164,36 @@ def retire(
     return lost, taken_over
 
 
-@dataclasses.dataclass(frozen=True)
-class AdmissionResult:
-    """The result of admitting a site to the cluster.
-
-    :ivar state: ``trusted`` for a new site, ``member`` for a retired site that
-        is a member again, or ``admitted`` for a retired site that must first
-        replace its metadata with a copy from another site
-    :ivar rejoin_instructions: steps for the operator; None if none are needed
-    """
-
-    state: str
-    rejoin_instructions: str | None = None
-
-
-def admit(
+def readmit(
     records: SiteRecords,
     site: str,
     local_site: str,
     configured: Collection[str] = (),
-    is_new: bool = False,
-) -> AdmissionResult:
-    """Admit a new or retired site to the cluster. Safe to run again.
+) -> bool:
+    """Allow a retired site to be a member again. Safe to run again.
 
     :param local_site: name of the site that vouches for it
     :param configured: the sites in this site's ``peers`` option
-    :param is_new: accept a name that no site knows yet
-    :raises ConfigurationInvalid: the name is malformed or unknown
+    :returns: True if the site must still replace its metadata with a copy from
+        another site; False if it is a member
+    :raises ConfigurationInvalid: the site is neither retired nor a member
     :raises PeerRefused: this site is an edge site
     """
-    membership.require_core(records, f'admit site {site}')
-    if not options.is_name(site):
-        raise errors.ConfigurationInvalid(
-            f'invalid site name {site!r}: use lower-case letters, digits and '
-            'hyphens (32 at most)'
-        )
-    known_sites = {*configured}
-    for record in records.list('site'):
-        known_sites |= {record.id, *trust.vouched_sites(record)}
-    if site not in known_sites and not is_new:
-        similar = difflib.get_close_matches(site, known_sites, 1)
-        hint = f' Did you mean {similar[0]}?' if similar else ''
-        raise errors.ConfigurationInvalid(
-            f'site {site} is not known.{hint} To admit a new site, run '
-            f'"glance-geo site admit {site} --new"'
-        )
-    was_retired = membership.retired(records.get('site', site)) is not None
-    must_bootstrap = was_retired and membership.admit(
-        records, site, local_site
+    membership.require_core(records, f'readmit site {site}')
+    site_records = list(records.list('site'))
+    retired = membership.retired_sites(site_records)
+    if site in retired:
+        # The site that vouched for it before may have been retired.
+        trust.vouch_for(records, local_site, site)
+        return membership.admit(records, site, local_site)
+    if site in trust.trusted_sites(local_site, configured, site_records):
+        return False
+    similar = difflib.get_close_matches(site, retired, 1)
+    hint = f' Did you mean {similar[0]}?' if similar else ''
+    raise errors.ConfigurationInvalid(
+        f'cannot readmit site {site}, because it is not a retired site.{hint} '
+        f'A new site needs no admission: {membership.add_instructions(site)}'
     )
-    # The site that vouched for it before may have been retired.
-    trust.vouch_for(records, local_site, site)
-    if must_bootstrap:
-        return AdmissionResult('admitted', describe_rejoin(records, site))
-    return AdmissionResult('member' if was_retired else 'trusted')
 
 
 def check_can_leave(records: RecordStore) -> None:
@@ -227,15 +204,6 @@ def check_can_leave(records: RecordStore) -> None:
     membership.check_can_leave(records, records.site)
 
 
-def check_zone(zone: str) -> None:
-    """Raise ConfigurationInvalid unless a zone name is valid or empty."""
-    if zone and not options.is_name(zone):
-        raise errors.ConfigurationInvalid(
-            f'invalid zone name {zone!r}: use lower-case letters, digits and '
-            'hyphens (32 at most)'
-        )
-
-
 def set_zone(records: SiteRecords, site: str, zone: str) -> None:
     """Assign a site to a zone, overriding its option. Safe to run again.
 
@@ -244,41 +212,17 @@ def set_zone(records: SiteRecords, site: str, zone: str) -> None:
     :raises PeerRefused: this site is an edge site
     """
     membership.require_core(records, f'set the zone of site {site}')
-    check_zone(zone)
+    if zone and not options.is_name(zone):
+        raise errors.ConfigurationInvalid(
+            f'invalid zone name {zone!r}: use lower-case letters, digits and '
+            'hyphens (32 at most)'
+        )
     if records.get('site', site) is None:
         raise errors.ConfigurationInvalid(
             f'cannot set the zone of site {site}: it is unknown. Check the '
             'name with "glance-geo site list", and that its agent has started'
         )
     records.update('site', site, lambda present: {'zone': zone or None})
-
-
-def join(
-    records: RecordStore,
-    peer: PeerClient,
-    export: str,
-    progress: ProgressReporter,
-) -> 'SiteBootstrapResult | None':
-    """Initialize a new site with the metadata of the site that invited it.
-
-    The local metadata is replaced with a copy, and the inviting site is
-    recorded as trusted. Safe to run again.
-
-    :param peer: client for the inviting site
-    :param export: new file that receives any records that only this site has
-    :returns: the result of the copy; None if the metadata backend has its own
-        replication, so that no copy is needed
-    :raises ConfigurationInvalid: the export file already exists
-    :raises Unreachable, PeerRefused: the inviting site did not supply its
-        records
-    :raises DiskFull: there is not enough free space for the copy
-    """
-    result = None
-    if not records.replicates:
-        result = bootstrap_from(records, peer, export, progress)
-    if records.role is Role.CORE:  # an edge site trusts all core sites
-        trust.vouch_for(records, records.site, peer.site)
-    return result
 
 
 def resume(records: RecordStore) -> str | None:

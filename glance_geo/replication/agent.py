@@ -224,7 +224,6 @@ class Agent:
             [
                 *self.record_handlers.endpoints(),
                 messages.BLOCK.bind(self.block_server),
-                messages.JOIN.bind(sync.joins),
                 messages.PROBE.bind(
                     lambda caller, request: sync.liveness.handle_probe(
                         caller.site, request
@@ -294,7 +293,6 @@ class Agent:
                     lambda request: storage.availability.unavailable()
                 ),
                 routes.SITE_VIEWS.bind(storage.availability.site_views),
-                routes.INVITE.bind(self.sync_service.invitations.offer),
                 routes.LINKS.bind(self.sync_service.links),
                 routes.REPLICA_PROGRESS.bind(
                     storage.cluster_progress.collect_progress

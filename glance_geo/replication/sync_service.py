@@ -21,14 +21,9 @@ from glance_geo.replication.cluster.peers import PeerTable
 from glance_geo.replication.cluster.record_cache import RecordCache
 from glance_geo.replication.cluster.site_record import LocalNode
 from glance_geo.replication.cluster.timekeeper import Timekeeper
-from glance_geo.replication.cluster.trust import Invitations
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.local_messages import Links, LinksRequest
-from glance_geo.replication.rpc.messages import (
-    Empty,
-    JoinResponse,
-    LeaveRequest,
-)
+from glance_geo.replication.rpc.messages import Empty, LeaveRequest
 from glance_geo.replication.rpc.transport import Transport
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.runtime.tasks import PeriodicTask, Signal
@@ -155,7 +150,6 @@ class MetadataSyncService:
         self.liveness = LivenessMonitor(runtime, peers)
         self.timekeeper = Timekeeper(runtime, records, peers)
         self.distances = Distances(runtime, contacts.leader_records, peers)
-        self.invitations = Invitations(site, records, contacts.admission)
         self.location_keys = site_record.SiteKeys(site, records, location_keys)
         self.index = PeriodicIndexCheck(
             runtime, records, intervals.audit, is_leader
@@ -294,14 +288,6 @@ class MetadataSyncService:
         self.syncs.asked(site, vector)
         if self.discovery is not None and address is not None:
             self.discovery.called(site, address)
-
-    def joins(self, caller: Certificate, request: Empty) -> JoinResponse:
-        """Handle an invited site's join request: redeem its token, and return
-        its encrypted credentials.
-        """
-        response = JoinResponse(self.invitations.take(caller))
-        self.written()
-        return response
 
     def leaves(self, caller: Certificate, request: LeaveRequest) -> Empty:
         """Handle a site's request to be retired.

@@ -75,10 +75,10 @@ class Network:
 
 def _peer_cert(certificate) -> dict[str, Any]:
     """Return a certificate in the form of ``SSLSocket.getpeercert``."""
-    site, node, issued, expires_at, authority, *purpose = certificate
+    site, node, issued, expires_at, authority, role = certificate
     return {
         'subjectAltName': [
-            ('URI', certificates.uri(site, node, issued, *purpose))
+            ('URI', certificates.uri(site, node, issued, role))
         ],
         'issuer': [[('commonName', authority)]],
         'notAfter': time.strftime(

@@ -22,14 +22,10 @@ from studylib.clock import Clock, Process
 from glance_geo.assembly import agent as assembly
 from glance_geo.assembly import encoder
 from glance_geo.core.records import codec
-from glance_geo.core.topology import Address
 from glance_geo.db.records import node_registry
-from glance_geo.operations import backups, join
+from glance_geo.operations import backups
 from glance_geo.replication import agent
-from glance_geo.replication.pki import ca
-from glance_geo.replication.pki.tls import Credentials
-from glance_geo.replication.rpc import local_client, peer_client
-from glance_geo.replication.runtime.clock import SystemClock
+from glance_geo.replication.rpc import local_client
 from glance_geo.replication.runtime.runtime import Runtime
 from glance_geo.replication.transfer.encoder import run as run_encoder
 from glance_geo.store import body, download, stall_limit
@@ -84,24 +80,6 @@ def _encode_inline(directory, job, on_start=None):
         for output in run_encoder(store, job):
             time.sleep(_SECONDS_PER_BLOCK)
             yield output
-
-
-def _ordered(sign):
-    """Let simulated time pass between the certificates of an invitation."""
-
-    def sign_slowly(*arguments, **options):
-        signed = sign(*arguments, **options)
-        if options.get('is_invitation'):
-            time.sleep(0.001)
-        return signed
-
-    return sign_slowly
-
-
-def _token_credentials(*arguments):
-    """Remember the certificate with which ``site join`` connects."""
-    programs.current().credentials = Credentials(*arguments)
-    return programs.current().credentials
 
 
 def _cached(decode):
@@ -161,9 +139,6 @@ class Simulation(environment.Environment):
         self.patch(agent, 'serve_local', self._serve_local)
         self.patch(agent, 'serve_peers', self._serve_peers)
         self.patch(assembly, 'https_transport', self._new_transport)
-        self.patch(ca._Authority, 'sign', _ordered(ca._Authority.sign))
-        self.patch(join, 'Credentials', _token_credentials)
-        self.patch(join, 'direct_client', self._new_token_client)
         self.patch(
             local_client, 'LocalAgent', network.local_agent_class(self.network)
         )
@@ -205,17 +180,6 @@ class Simulation(environment.Environment):
     def _new_transport(self, conf, credentials):
         return network.SimulatedTransport(
             self.network, credentials, conf.glance_geo.peer_timeout
-        )
-
-    def _new_token_client(self, site, host, port, tls, timeout):
-        return peer_client.PeerClient(
-            site,
-            Address(host, port),
-            network.SimulatedTransport(
-                self.network, programs.current().credentials, timeout
-            ),
-            SystemClock(),
-            peer_client.EmptyDirectory(),
         )
 
     def new_process(self, node):

@@ -389,8 +389,3 @@ def test_an_audit_that_fails_for_a_peer_exits_with_1(lab):
     lab.isolate('nantes')
     result = geo(lab, 'paris', 'audit')
     assert result.returncode == 1 and 'failed for: nantes' in result.stderr
-
-
-def test_a_misspelt_site_is_not_admitted(lab):
-    result = geo(lab, 'paris', 'site', 'admit', 'renes')
-    assert result.returncode == 1 and 'Did you mean rennes?' in result.stderr

@@ -21,12 +21,13 @@ from glance_geo.core.records.stability_rounds import Round
 from glance_geo.core.replicas.model import decode_reports
 from glance_geo.core.topology import Address
 from glance_geo.core.transfer import blocks
-from glance_geo.replication.pki import certificates, tokens
+from glance_geo.replication.pki import certificates
 from glance_geo.replication.rpc import framing, messages
-from glance_geo.replication.rpc.peer_client import EmptyDirectory, PeerClient
+from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import attestation, pull
 from tests.golden.samples import CONTENT, IMAGE, KEYS, PURGED, QUEUED, load
+from tests.support.peers import EmptyDirectory
 
 _HEAD = CONTENT[:65536]
 
@@ -67,7 +68,6 @@ class Link:
 
     def __init__(self, release, site):
         self.site, self._keys = site, release / KEYS
-        self.token = tokens.decode((self._keys / 'invitation').read_text())
         self.record_keys = load(release / 'records.json').keys()
         self.manifest = manifest_of(site)
         # A copied database accepts writes only after this confirmation.
@@ -78,8 +78,6 @@ class Link:
     def deliver(self, path, body):
         """Send a request to the server, and return its response."""
         pem = (self._keys / 'rennes/site.crt').read_bytes()
-        if path == messages.JOIN.path:
-            pem = self.token.keys.certificate
         return inprocess.deliver(
             self.site.agent.peer_server, _as_tls_reports(pem), path, body
         )
@@ -212,13 +210,6 @@ def claim_home(client, link):
 @_returns('rennes/rennes')
 def site_record(client, link):
     return _values(client.get_site_status())['site']['node']
-
-
-@_returns('lyon')
-def join(client, link):
-    sealed = client.call(messages.JOIN, messages.Empty()).sealed
-    pem = tokens.unseal(link.token.keys, sealed).certificate
-    return certificates.read(x509.load_pem_x509_certificate(pem)).site
 
 
 @_returns(messages.Empty())

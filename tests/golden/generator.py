@@ -25,9 +25,9 @@ from glance_geo.db.records.node_registry import BackendNodeRegistry
 from glance_geo.operations import backups, barriers, record_files
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.cluster.recovery import Recovery
-from glance_geo.replication.pki import ca, tokens
+from glance_geo.replication.pki import ca
 from glance_geo.replication.placement.controller import _ExclusionList
-from glance_geo.replication.rpc import local_messages, messages
+from glance_geo.replication.rpc import messages
 from glance_geo.replication.runtime.clock import SystemClock
 from tests.golden import backends, calls, identifiers, samples, schemas
 from tests.golden.samples import IMAGE, KEYS, UPDATED, save
@@ -121,21 +121,7 @@ def _forget_inode(database):
         )
 
 
-def _write_local_state(release, site):
-    token_keys, keys = ca.invite(
-        release / KEYS / 'ca', 'lyon', ['lyon.example'], 1, 30
-    )
-    address = Address('paris.example', 9293)
-    token = tokens.Token('paris', address, token_keys)
-    (release / KEYS / 'invitation').write_text(tokens.encode(token))
-    site.agent.sync_service.invitations.offer(
-        local_messages.InviteRequest(
-            'lyon',
-            token.certificate.issued,
-            token.certificate.expires_at,
-            tokens.seal(token_keys, keys),
-        )
-    )
+def _write_local_state(site):
     site.agent.transfers.traffic.outgoing.pauses.pause('site', 'nantes')
     site.records.quarantine.add(
         'refused', 'image/bad', 'invalid', b'value', 'rennes'
@@ -148,7 +134,7 @@ def _write_local_state(release, site):
         site.records.replication.advance(vector)
     site.records.rounds.join_round(None, begin=True)
     BackendNodeRegistry(site.records.local_state, 'paris/other', 'host').join(
-        address
+        Address('paris.example', 9293)
     )
 
 
@@ -304,7 +290,7 @@ def _write(release, scratch):
         populate(paris)
         _merge_edge_writes(paris, rennes)
         _write_retired_site(paris.records, with_keys('retired'))
-        _write_local_state(release, paris)
+        _write_local_state(paris)
         _write_exports(release, paris)
         _write_damage(paris)
     _forget_inode(release / 'paris/metadata.db')

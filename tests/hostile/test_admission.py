@@ -22,11 +22,10 @@ from glance_geo.core.records.record import (
 )
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.cluster import membership, trust
-from glance_geo.replication.pki import ca
 from glance_geo.replication.rpc import framing, messages
 from tests.hostile.members import PULL_SECONDS, inject_records
 from tests.hostile.ordinary import IMAGE
-from tests.support.membership import bootstrap, new_site, readmit
+from tests.support.membership import bootstrap, readmit
 
 OWN_RECORD_ONLY = {'/v1/standing'}
 MANIFEST = bytes(32)
@@ -200,7 +199,7 @@ def test_p7_a_site_that_no_member_lists_is_rejected(cloud):
     cloud.wait_for(
         lambda: not any(is_member(n, nantes) for n in (paris, rennes))
     )
-    with pytest.raises(errors.PeerRefused, match='site admit nantes --new'):
+    with pytest.raises(errors.PeerRefused, match='list nantes@HOST:PORT in'):
         nantes.client(paris).notify()
     # Neither its own record nor that of an invented site counts.
     claim = {'site': {'role': 'core', 'peers': ['nantes']}}
@@ -263,18 +262,3 @@ def test_p7_only_trusted_sites_extend_trust(claims, named, lies):
     assert (
         trust.trusted_sites('a', named, others + liars).keys() == before.keys()
     )
-
-
-def test_p9_join_requests_with_a_foreign_token_are_reported(cloud):
-    paris, *_ = cloud
-    stranger = new_site(cloud, 'lyon')
-    keys, _ = ca.invite(cloud.authority, 'lyon', ['127.0.0.1'], 1, 1)
-    stranger.keys.mkdir()
-    names = 'ca.crt', 'site.crt', 'site.key', 'location.keys'
-    ca.write_keys(keys, *(str(stranger.keys / name) for name in names))
-    stranger.configure()
-    for _ in range(20):
-        assert stranger.post(paris, '/v1/join', framing.pack({}))[0] == 403
-    (rejections,) = paris.status().rejected_requests
-    assert (rejections.client, rejections.count) == ('lyon', 20)
-    assert not paris.records.get('site', 'lyon')

@@ -198,7 +198,7 @@ def test_p7_malformed_responses_do_no_harm(byzantine, share, rng):
         for _, make in members.answers(honest)
     ]
     # Members do not read the responses of these routes.
-    unread = {'/v1/hint', '/v1/join', '/v1/leave'}
+    unread = {'/v1/hint', '/v1/leave'}
     assert {path for path, _ in cases} == messages.PEER_ROUTES.keys() - unread
     for path, make in sample(rng, cases, share):
         nantes.tamper = {path: lambda honest, make=make: make()}

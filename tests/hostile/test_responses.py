@@ -13,11 +13,11 @@ from glance_geo.core.records.stability_rounds import Round
 from glance_geo.replication.pki import ca
 from glance_geo.replication.rpc.limits import MinimumRatePolicy
 from glance_geo.replication.rpc.messages import BlockRequest, DigestRequest
-from glance_geo.replication.rpc.peer_client import direct_client
 from tests.hostile import malicious_servers
 from tests.hostile.malicious_clients import tls_context
 from tests.support.chunks import IMAGE
 from tests.support.lease_requests import request_lease
+from tests.support.peers import direct_client
 
 NAME = bytes(32)
 # Short limits, so that slow and endless responses time out quickly.

@@ -13,7 +13,7 @@ from glance_geo.operations import record_files, sites
 from glance_geo.replication.rpc import framing
 from tests.support.damage import damage
 from tests.support.markers import ID
-from tests.support.membership import bootstrap, readmit
+from tests.support.membership import bootstrap, list_peer, readmit
 from tests.support.stored_records import digest_of
 
 UNSEEN = '22222222-2222-3333-4444-555555555555'
@@ -99,8 +99,8 @@ def test_a_new_site_is_admitted_and_copies_the_records_in_one_page(
     lyon, steps = cloud.add('lyon'), []
     for number in range(300):
         paris.records.create('image', f'{number}', lambda _: {'name': 'x'})
-    assert 'site admit lyon --new' in bootstrap(lyon, paris).messages
-    paris.run('site', 'admit', 'lyon', '--new')
+    assert 'list lyon@HOST:PORT in' in bootstrap(lyon, paris).messages
+    list_peer(paris, lyon)
     cloud.sleep(5)
     paris.requests.clear()
     sites.bootstrap_from(

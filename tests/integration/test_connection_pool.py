@@ -21,8 +21,8 @@ from glance_geo.replication.pki.tls import create_context
 from glance_geo.replication.rpc import framing, http_client
 from glance_geo.replication.rpc.local_client import LocalAgent
 from glance_geo.replication.rpc.messages import DigestRequest
-from glance_geo.replication.rpc.peer_client import direct_client
 from glance_geo.store.ipfs.rpc import NodeRPC
+from tests.support.peers import direct_client
 from tests.support.stale_proxy import StaleProxy
 
 POOLED = 3

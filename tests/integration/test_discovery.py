@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Running agents discover each other through site records, without a change to
-``peers`` or a restart.
+their own ``peers`` option or a restart.
 """
 
 import pytest
@@ -10,17 +10,16 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import discovery, trust
 from tests.support import forgery
-from tests.support.membership import reachable
+from tests.support.membership import list_peer, reachable
 
 
 @pytest.fixture
 def cloud(make_cloud):
-    """Paris has admitted rennes and lyon, whose ``peers`` list only paris."""
+    """Paris lists rennes and lyon, whose ``peers`` list only paris."""
     cloud = make_cloud('paris', peers='')
     (paris,) = cloud
     for site in ('rennes', 'lyon'):
-        paris.run('site', 'admit', site, '--new')
-        cloud.add(site, peers=f'paris@{paris.address}')
+        list_peer(paris, cloud.add(site, peers=f'paris@{paris.address}'))
     return cloud
 
 
@@ -42,12 +41,11 @@ def test_p3_a_site_is_discovered_followed_and_dropped(cloud):
     cloud.wait_for(lambda: link(rennes, 'lyon').address == lyon.address)
     cloud.wait_for(lambda: 'lyon' in reachable(rennes))
     paris.run('site', 'retire', 'lyon', '--force')
-    cloud.wait_for(lambda: not (link(paris, 'lyon') or link(rennes, 'lyon')))
+    cloud.wait_for(lambda: not link(rennes, 'lyon'))
 
 
 def test_a_site_that_advertises_no_address_is_not_contacted(cloud):
     paris, rennes, lyon = cloud
-    paris.restart(peers=f'lyon@{lyon.address}')
     lyon.configure(advertise_address='none')
     cloud.start()
     cloud.sleep(40)
@@ -57,7 +55,6 @@ def test_a_site_that_advertises_no_address_is_not_contacted(cloud):
 
 def test_p7_a_wrong_address_cannot_impersonate_a_site(cloud):
     paris, rennes, lyon = cloud
-    paris.restart(peers=f'lyon@{lyon.address}')
     lyon.configure(advertise_address=paris.address)
     cloud.start()
     cloud.sleep(40)

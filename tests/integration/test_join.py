@@ -1,39 +1,31 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A site joins with a token, which is valid once, for a limited time and for
-one site name.
-"""
+"""A site becomes a member when a core site lists it in ``peers``."""
 
+import base64
+import random
 import shutil
+import zlib
 
+import msgpack
 import pytest
+from benchlib import inprocess
+from cryptography import x509
 
 from glance_geo.core import errors
-from glance_geo.replication.cluster import trust
-from glance_geo.replication.pki import ca, tokens
-from glance_geo.replication.rpc.messages import DigestRequest
-from tests.cloud.programs import CommandFailed
-from tests.support.membership import (
-    add_by_token,
-    invite,
-    join,
-    new_site,
-    reachable,
-)
-
-YEAR = 365 * 86_400
+from glance_geo.core.records.record import REVOKED
+from glance_geo.core.roles import Role
+from glance_geo.replication.pki import certificates, signing
+from glance_geo.replication.rpc import framing, messages
+from tests.cloud.images import RequestFailed
+from tests.golden import samples
+from tests.golden.site import Site
+from tests.support.membership import add_site, bootstrap, reachable, readmit
 
 
 @pytest.fixture
 def cloud(make_cloud):
-    """The only site paris, and the host of the site lyon without keys."""
-    cloud = make_cloud('paris', peers='')
-    new_site(cloud, 'lyon')
-    return cloud
-
-
-def install(node, keys):
-    names = 'ca.crt', 'site.crt', 'site.key', 'location.keys'
-    ca.write_keys(keys, *(str(node.keys / name) for name in names))
+    """The only site paris."""
+    return make_cloud('paris', peers='')
 
 
 def wait_until_connected(cloud, *nodes):
@@ -43,176 +35,166 @@ def wait_until_connected(cloud, *nodes):
     )
 
 
-def test_an_invited_site_is_a_member_beyond_its_inviters_retirement(
-    make_cloud,
-):
-    cloud = make_cloud('paris', peers='')
+def test_a_site_stays_a_member_when_the_site_that_lists_it_is_retired(cloud):
     (paris,) = cloud
     image = paris.images.create(b'data')
-    rennes = add_by_token(cloud, paris, 'rennes', '--role', 'core')
-    lyon = add_by_token(cloud, paris, 'lyon', '--zone', 'us')
+    rennes = add_site(cloud, paris, 'rennes', Role.CORE)
+    lyon = add_site(cloud, paris, 'lyon')
     wait_until_connected(cloud, *cloud)
     assert lyon.images.download(image) == b'data'
-    assert rennes.status().zones['lyon'] == 'us'
     result = rennes.attempt('site', 'retire', 'paris', '--force')
     assert 'Only site paris had admitted site lyon' in result.messages
     cloud.sleep(60)
     wait_until_connected(cloud, rennes, lyon)
 
 
-def test_the_inviter_of_all_other_sites_can_leave(make_cloud):
-    cloud = make_cloud('paris', peers='')
+def test_the_site_that_lists_all_others_can_leave(cloud):
     (paris,) = cloud
-    invited = [
-        add_by_token(cloud, paris, site, '--role', role)
-        for site, role in (
-            ('lyon', 'edge'),
-            ('nice', 'core'),
-            ('metz', 'edge'),
-        )
+    added = [
+        add_site(cloud, paris, 'lyon'),
+        add_site(cloud, paris, 'nice', Role.CORE),
+        add_site(cloud, paris, 'metz'),
     ]
     wait_until_connected(cloud, *cloud)
     assert paris.run('site', 'leave')['retired_by'] == 'nice'
     cloud.remove(paris)
     cloud.sleep(40)
-    wait_until_connected(cloud, *invited)
-    assert all(node.status().retired == ['paris'] for node in invited)
+    wait_until_connected(cloud, *added)
+    assert all(node.status().retired == ['paris'] for node in added)
 
 
-def test_p7_a_token_survives_restarts_and_is_used_once(cloud):
-    paris, lyon = cloud
-    token = invite(cloud, paris, 'lyon')
-    stored = str(paris.records.local_state.get(trust.STATE_KEY))
-    assert 'lyon' in stored and 'PRIVATE KEY' not in stored
-    paris.restart()
-    assert join(lyon, token).status == 0
-    assert join(lyon, token).status == 0, 'a site that has its keys resumes'
-    assert not paris.records.local_state.get(trust.STATE_KEY)
-    shutil.rmtree(lyon.keys)
-    assert 'already used' in join(lyon, token).messages
-    paris.restart()
-    assert 'already used' in join(lyon, token).messages
-
-
-def test_p7_concurrent_uses_of_one_token_admit_one_site(
-    make_cloud, monkeypatch
-):
-    """The second request arrives while the first one is about to write."""
-    cloud = make_cloud('paris', peers='')
+def test_p5_a_download_from_the_hub_continues_while_a_site_is_added(cloud):
     (paris,) = cloud
-    token = invite(cloud, paris, 'lyon')
-    first, second = (new_site(cloud, f'lyon/{node}') for node in 'ab')
-    check_new = trust.check_new
-
-    def check_slowly(*arguments):
-        check_new(*arguments)
-        cloud.sleep(1)
-
-    monkeypatch.setattr(trust, 'check_new', check_slowly)
-    other = cloud.background(join, second, token)
-    results = join(first, token), cloud.wait_for(other.done) and other.result()
-    (refused,) = (result for result in results if result.status)
-    assert 'already used' in refused.messages
+    lyon = add_site(cloud, paris, 'lyon')
+    data = random.Random(0).randbytes(8 << 20)
+    image = paris.images.create(data, geo_policy='on-demand')
+    cloud.sync()
+    cloud.environment.network.bytes_per_second = 500_000
+    download = cloud.background(lyon.images.download, image)
+    cloud.sleep(5)
+    assert not download.done()
+    add_site(cloud, paris, 'metz')
+    cloud.wait_for(download.done)
+    assert download.result() == data
 
 
-@pytest.mark.parametrize('is_used', [False, True])
-def test_p7_the_key_of_a_token_is_not_the_key_of_a_member(cloud, is_used):
-    """This holds although the name of the invited site is trusted."""
-    paris, lyon = cloud
-    paris.run('site', 'admit', 'lyon', '--new')
-    token = invite(cloud, paris, 'lyon')
-    if is_used:
-        assert join(lyon, token).status == 0
-        shutil.rmtree(lyon.keys)
-    lyon.configure()
-    install(lyon, tokens.decode(token).keys)
-    for path in ('/v1/digest', '/v1/standing'):
-        status, body = lyon.post(paris, path, b'\x80')
-        assert status == 403 and b'an invitation' in body
-    # Nor can the key pose as a server.
-    with pytest.raises(errors.PeerRefused, match='an invitation'):
-        trust.check_peer(paris.records, tokens.decode(token).certificate)
+def test_p7_a_new_site_reads_an_image_of_a_zone_once_it_is_assigned(cloud):
+    (paris,) = cloud
+    paris.restart(zone='eu')
+    image = paris.images.create(b'data', geo_zones='eu')
+    lyon = add_site(cloud, paris, 'lyon')
+    lyon.restart(zone='eu')  # An edge site cannot choose its zone.
+    cloud.sync()
+    with pytest.raises(RequestFailed, match='zone'):
+        lyon.images.download(image)
+    paris.run('site', 'set', 'lyon', '--zone', 'eu')
+    cloud.sleep(60)
+    assert lyon.images.download(image) == b'data'
 
 
-def test_p7_a_token_expires_by_the_clock_of_either_site(cloud):
-    paris, lyon = cloud
-    token = invite(cloud, paris, 'lyon')
-    lyon.clock_error = 3601
-    assert 'token expired' in join(lyon, token).messages
-    assert 'if the clock is correct' in join(lyon, token).messages
-    lyon.clock_error, paris.clock_error = 0, 3601
-    assert 'expired' in join(lyon, token).messages
-    paris.clock_error = 0
-    assert join(lyon, token).status == 0
+def test_p7_site_admit_only_readmits_retired_sites(cloud):
+    (paris,) = cloud
+    lyon = add_site(cloud, paris, 'lyon')
+    cloud.sync()
+    assert paris.run('site', 'admit', 'lyon')['state'] == 'member'
+    paris.run('site', 'retire', 'lyon', '--force')
+    paris.restart(peers='')
+    result = paris.attempt('site', 'admit', 'lyons')
+    assert result.status == 1 and 'Did you mean lyon?' in result.messages
+    assert 'list lyons@HOST:PORT in [glance_geo] peers' in result.messages
+    readmit(cloud, lyon, paris)
+    cloud.sleep(5)
+    assert bootstrap(lyon, paris).status == 0
+    lyon.start()
+    wait_until_connected(cloud, *cloud)
+    assert 'lyons' not in paris.status().trusted_sites
 
 
-@pytest.mark.real_time
-def test_p7_tls_rejects_a_foreign_token_and_one_from_the_future(
-    cloud, tmp_path, monkeypatch
-):
-    paris, lyon = cloud
-    ca.create_authority(tmp_path)
-    with pytest.raises(CommandFailed, match='paris trusts'):
-        invite(cloud, paris, 'lyon', '--ca-dir', tmp_path)
-    token = tokens.decode(invite(cloud, paris, 'lyon'))
-    foreign, _ = ca.invite(tmp_path, 'lyon', ['127.0.0.1'], 1, 1)
-    for keys in (foreign, foreign._replace(trusted=token.keys.trusted)):
-        forged = tokens.encode(token._replace(keys=keys))
-        assert 'certificate' in join(lyon, forged).messages
-    next_year = ca._SYSTEM_CLOCK.time() + YEAR
-    monkeypatch.setattr(ca._SYSTEM_CLOCK, 'time', lambda: next_year)
-    early = invite(cloud, paris, 'lyon')
-    assert 'check the clocks of the peer' in join(lyon, early).messages
-
-
-def test_p7_only_the_newest_token_of_the_inviter_admits_the_site(cloud):
-    paris, lyon = cloud
-    rennes = add_by_token(cloud, paris, 'rennes', '--role', 'core')
-    token = invite(cloud, paris, 'lyon')
-    at_rennes = tokens.decode(token)._replace(
-        inviter='rennes',
-        address=tokens.decode(invite(cloud, rennes, 'metz')).address,
+# -- what release 0.10.0 left behind ------------------------------------------
+def test_sites_that_0_10_0_added_in_any_way_remain_members(cloud):
+    """The test makes the writes of the commands that no longer exist."""
+    (paris,) = cloud
+    add_site(cloud, paris, 'listed', Role.CORE)
+    # "site admit --new" and "site join" both wrote this field.
+    invited = {'invited': ['admitted', 'joined']}
+    paris.records.update('site', 'paris', lambda _: invited)
+    cloud.add('admitted', Role.EDGE, peers=f'paris@{paris.address}')
+    # "site join" also revoked the token, set the zone, and copied the
+    # metadata, so the site needed no peers.
+    token = {REVOKED: paris.records.now_us()}
+    paris.records.update(
+        'site', 'joined', lambda _: {'zone': 'us'}, extra=token
     )
-    result = join(lyon, tokens.encode(at_rennes))
-    assert 'rennes has no invitation' in result.messages
-    assert 'invites site lyon' in join(new_site(cloud, 'nice'), token).messages
-    invite(cloud, paris, 'lyon')
-    assert 'a newer token' in join(lyon, token).messages
-
-
-def test_p7_a_name_belongs_to_one_site(cloud):
-    paris, lyon = cloud
-    rennes = add_by_token(cloud, paris, 'rennes', '--role', 'core')
+    cloud.sleep(10)
+    joined = cloud.add('joined', Role.EDGE)
+    joined.run(
+        *('site', 'bootstrap', '--from', f'paris@{paris.address}'),
+        *('--export', joined.data / 'unseen.geo'),
+    )
+    paris.restart()
+    cloud.start()
+    wait_until_connected(cloud, *cloud)
+    image = joined.images.create(b'data')
     cloud.sync()
-    for name in ('paris', 'rennes'):
-        with pytest.raises(CommandFailed, match=f'site {name} already'):
-            invite(cloud, paris, name)
-    # If two hosts join under one name, the earlier keys are revoked.
-    assert join(lyon, invite(cloud, paris, 'lyon')).status == 0
-    cloud.sleep(1)
-    token = invite(cloud, rennes, 'lyon')
-    assert join(new_site(cloud, 'lyon/second'), token).status == 0
-    cloud.sync()
-    with pytest.raises(errors.PeerRefused, match='revoked'):
-        lyon.client(paris).digest(DigestRequest())
-    paris.run('site', 'retire', 'rennes')
-    with pytest.raises(CommandFailed, match='site admit rennes'):
-        invite(cloud, paris, 'rennes')
+    for node in cloud:
+        assert node.images.download(image) == b'data'
+        assert node.status().zones['joined'] == 'us'
 
 
-def test_a_malformed_token_is_reported_and_a_wrapped_one_works(cloud):
-    paris, lyon = cloud
-    token = invite(cloud, paris, 'lyon')
-    for text in (token.upper(), token[:-9], ''):
-        assert 'token is invalid or incomplete' in join(lyon, text).messages
-    assert len(token) < 2000
-    assert join(lyon, f'{token[:80]}\n{token[80:]}\n').status == 0
+@pytest.fixture
+def release(tmp_path):
+    """The files of 0.10.0, at a time when its invitation of lyon is valid."""
+    with samples.fixed_date():
+        yield shutil.copytree(samples.ROOT / '0.10.0', tmp_path / 'release')
 
 
-def test_the_keys_of_another_site_are_not_replaced(cloud):
-    paris, lyon = cloud
-    shutil.copytree(paris.keys, lyon.keys)
-    result = join(lyon, invite(cloud, paris, 'lyon'))
-    assert 'belongs to site paris' in result.messages
-    key = (lyon.keys / 'site.key').read_bytes()
-    assert key == (paris.keys / 'site.key').read_bytes()
+def test_p7_the_certificate_of_a_0_10_0_token_identifies_no_node(release):
+    """This holds although the CA signed it, and its site is trusted."""
+    token = (release / samples.KEYS / 'invitation').read_text()
+    packed = base64.urlsafe_b64decode(token.removeprefix('geo1.') + '==')
+    *_, encoded, _ = msgpack.unpackb(zlib.decompress(packed))
+    certificate = x509.load_der_x509_certificate(encoded)
+    (uri,) = certificates.uris(certificate)
+
+    def as_tls_reports(uri):
+        return {
+            **inprocess.certificate('any', 'any'),
+            'subjectAltName': [('URI', uri)],
+        }
+
+    with Site(release) as paris:
+        assert 'lyon' in paris.records.local_state.get('invitations')
+        paris.agent.contacts.admission.named.add('lyon')
+
+        def status(uri, path):
+            return inprocess.deliver(
+                paris.agent.peer_server,
+                as_tls_reports(uri),
+                path,
+                framing.pack({}),
+            ).status_int
+
+        assert status(uri.partition('&purpose')[0], '/v1/digest') == 200
+        for path in *messages.PEER_ROUTES, '/v1/join':
+            assert status(uri, path) == 403
+    # Nor is it accepted from a server, as a node's own, or in a signature.
+    with pytest.raises(errors.PeerRefused, match='does not identify'):
+        certificates.from_peer_cert(as_tls_reports(uri))
+    with pytest.raises(errors.ConfigurationInvalid, match='does not identify'):
+        certificates.read(certificate)
+    authority = (release / samples.KEYS / 'ca/ca.crt').read_bytes()
+    assert signing._load_trusted(encoded, authority) is None
+
+
+def test_an_invitation_that_0_10_0_stored_has_no_effect(cloud):
+    (paris,) = cloud
+    invitation = {'issued': 1, 'ends': 1 << 60, 'sealed': b'keys', 'zone': ''}
+    stored = {'lyon': invitation}
+    paris.records.local_state.change('invitations', lambda _: stored)
+    paris.restart()
+    assert 'lyon' not in paris.status().trusted_sites
+    add_site(cloud, paris, 'lyon')
+    wait_until_connected(cloud, *cloud)
+    paris.run('audit')
+    paris.run('backup', 'create', paris.directory / 'backup')
+    assert paris.run('quarantine', 'list') == []

@@ -6,7 +6,7 @@ import pytest
 from glance_geo.core.placement import replica_set
 from glance_geo.core.records import fields
 from tests.cloud.replicas import states
-from tests.support.membership import add_by_token
+from tests.support.membership import add_site
 
 SITES = [letter * 32 for letter in 'abc']
 HOST = '.'.join(['h' * 63] * 4)[:253]
@@ -53,7 +53,9 @@ def test_the_longest_names_get_keys_and_join(make_cloud, tmp_path):
     paris.run(*init, HOST, '--days', 10**12)
     for address in (f'{HOST}h', 'hôte', ''):
         assert 'invalid address' in paris.attempt(*init, address).messages
-    joined = add_by_token(cloud, paris, SITES[1], '--zone', 'z' * 32)
+    joined = add_site(cloud, paris, SITES[1])
+    cloud.sync()
+    paris.run('site', 'set', joined.site, '--zone', 'z' * 32)
     joined.restart(advertise_address=f'{HOST}:65535')
     cloud.sleep(5)
     assert HOST in str(joined.records.get('site', joined.site))

@@ -10,7 +10,7 @@ from glance_geo.replication.monitoring.metrics import StatusCollector
 from tests.cloud.images import RequestFailed
 from tests.support.damage import damage
 from tests.support.markers import ID
-from tests.support.membership import add_by_token
+from tests.support.membership import bootstrap, list_peer
 from tests.support.stored_records import digest_of
 
 
@@ -94,9 +94,10 @@ def test_p7_a_deleted_id_stays_taken_at_old_and_new_sites(cloud):
     nantes.restart(geo_trash_days=0)
     cloud.wait_for(lambda: is_collected(nantes), 300)
     # One new site copies the metadata, and the other one only gossips.
-    add_by_token(cloud, paris, 'lyon')
-    paris.run('site', 'admit', 'lille', '--new')
-    cloud.add('lille')
+    lyon = cloud.add('lyon')
+    list_peer(paris, lyon)
+    assert bootstrap(lyon, paris).status == 0
+    list_peer(paris, cloud.add('lille'))
     cloud.start()
     assert_taken(*cloud)
 
@@ -110,7 +111,7 @@ def test_p7_a_new_site_that_reuses_a_deleted_id_loses_it(cloud):
     lyon.images.of('another project', is_admin=True).create(
         id=ID, visibility='public'
     )
-    paris.run('site', 'admit', 'lyon', '--new')
+    list_peer(paris, lyon)
     cloud.start()
     cloud.sync()
     assert_taken(*cloud)

@@ -73,7 +73,6 @@ def test_only_the_ownership_module_creates_files():
         'conf/location_keys.py',  # keeps the owner of the replaced file
         'disk/probe.py',  # an anonymous temporary file
         'disk/sqlite.py',  # the file is created beforehand
-        'operations/join.py',  # a temporary directory
         'store/chunks/inventory.py',  # an anonymous temporary database
     )
     assert [line for line in elsewhere if not line.startswith(allowed)] == []

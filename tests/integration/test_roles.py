@@ -31,10 +31,9 @@ def test_p10_an_edge_site_refuses_to_administer(cloud):
     before = rennes.status().vector
     for command in (
         'site retire nantes',
-        'site admit lyon --new',
+        'site admit lyon',
         'site set rennes --zone eu',
         'keys revoke nantes',
-        f'site invite lyon --address ::1 --ca-dir {cloud.authority}',
     ):
         error = rennes.attempt(*command.split()).messages
         assert REFUSAL in error and 'Use a core site: paris' in error

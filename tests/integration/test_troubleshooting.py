@@ -7,7 +7,6 @@ site, and rennes is an edge site.
 """
 
 import contextlib
-import re
 import shutil
 import types
 
@@ -190,28 +189,10 @@ def site_is_not_admitted(at):
     lyon = at.cloud.add('lyon', at.rennes.role)
     lyon.start()
     return Fault(
-        lyon, output_of(lyon, 'site list'), {'SITE': 'lyon'}, fix_at=at.paris
-    )
-
-
-@provokes('A new site cannot join')
-def token_has_expired(at):
-    expired = membership.invite(at.cloud, at.paris, 'lyon')
-    lyon = membership.new_site(at.cloud, 'lyon')
-    for node in at.cloud:
-        node.clock_error += 30 * DAY
-
-    def join_again(output):
-        token = re.search(r'geo1\.\S+', output)[0]
-        assert membership.join(lyon, token).status == 0
-        lyon.start()
-        at.cloud.wait_for(lambda: 'lyon' in membership.reachable(at.paris))
-
-    return Fault(
-        at.paris,
-        lambda: lyon.is_running or membership.join(lyon, expired).messages,
-        {'SITE': 'lyon', 'HOST': '127.0.0.1'},
-        after=join_again,
+        lyon,
+        output_of(lyon, 'site list'),
+        before=lambda: at.paris.configure(peers=at.cloud.peers_option()),
+        fix_at=at.paris,
     )
 
 

@@ -220,7 +220,6 @@ class Thief:
             | {'changes': self._placement_fields(rng)},
             '/v1/home': subject,
             '/v1/standing': {},
-            '/v1/join': {},
             '/v1/leave': {'vector': claimed},
             '/v1/reach': {'sites': sites},
             '/v1/progress': subject,

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Procedures with which operators add sites to a cloud."""
 
-import shutil
-
 from glance_geo.core.roles import Role
 
 
@@ -22,32 +20,16 @@ def bootstrap(node, source):
     )
 
 
-def invite(cloud, inviter, site, *options):
-    """Run ``site invite``, and return the token."""
-    return inviter.run(
-        *('site', 'invite', site, '--address', '127.0.0.1'),
-        *('--ca-dir', cloud.authority, *options),
-    )['token']
+def list_peer(core, node):
+    """Add a site to ``peers`` at a core site, and restart the agent there."""
+    listed = core.agent_program.conf.glance_geo.peers
+    core.restart(peers=','.join([*listed, f'{node.site}@{node.address}']))
 
 
-def new_site(cloud, name):
-    """Install a node that has neither keys nor peers."""
-    node = cloud.add(name, Role.EDGE, peers='')
-    shutil.rmtree(node.keys)
-    return node
-
-
-def join(node, token):
-    """Run ``site join``, and return its outcome."""
-    return node.attempt(
-        'site', 'join', token, '--export', node.data / 'unseen.geo'
-    )
-
-
-def add_by_token(cloud, inviter, site, *options):
-    """Invite a site, let it join, start it, and return its node."""
-    node = new_site(cloud, site)
-    assert join(node, invite(cloud, inviter, site, *options)).status == 0
+def add_site(cloud, core, site, role=Role.EDGE):
+    """Add a site that lists only one core site; return its running node."""
+    node = cloud.add(site, role, peers=f'{core.site}@{core.address}')
+    list_peer(core, node)
     node.start()
     return node
 

@@ -195,7 +195,7 @@ def test_bash_reads_every_block_of_the_guide():
     'line',
     [
         'glance-geo site banish lyon',
-        'glance-geo site invite \\\n  lyon',
+        'glance-geo site init \\\n  lyon',
         'x=$(openstack image list --colour)',
         '.venv-lab/bin/python tools/lab up --towns paris',
         'make tea',

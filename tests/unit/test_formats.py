@@ -69,6 +69,9 @@ LATEST = RELEASES[-1]
 each_supported_release = pytest.mark.parametrize(
     'release', RELEASES[1:], ids=lambda path: path.name, indirect=True
 )
+# Release 0.10.0 has these for its invitation tokens. Its agents do not use
+# them to talk to members.
+REMOVED = {'join', 'JoinResponse', '/invite request', '/invite response'}
 ADVICE = 'add golden files, as tests/data/golden/README.rst describes'
 # Fields of peer messages that release 0.10.0 sends, but never reads.
 REMOVED_FIELDS = {'differences'}
@@ -85,6 +88,11 @@ def release(request, tmp_path):
 def paris(release):
     with samples.fixed_incarnation(), Site(release) as site:
         yield site
+
+
+def load_supported(path):
+    """Return the samples in a file, except those of removed messages."""
+    return {k: v for k, v in load(path).items() if k not in REMOVED}
 
 
 def names(rows):
@@ -447,7 +455,7 @@ def test_the_recorded_pull_has_a_base_and_a_marker_position(release):
 @each_supported_release
 def test_peer_messages_keep_their_fields_and_defaults(release):
     kinds = schemas.peer_messages()
-    for name, (encoded, defaults) in load(
+    for name, (encoded, defaults) in load_supported(
         release / 'peer-messages.json'
     ).items():
         message = messages.decode(encoded, kinds[name], name)
@@ -474,7 +482,9 @@ def test_p2_encoded_blocks_are_decoded(release):
 def test_the_messages_of_the_local_socket_are_read():
     """All processes of a node run one release, so only the latest applies."""
     kinds = schemas.local_message_types()
-    for name, encoded in load(LATEST / 'local-messages.json').items():
+    for name, encoded in load_supported(
+        LATEST / 'local-messages.json'
+    ).items():
         message = messages.decode(encoded, kinds[name], name)
         assert_includes(
             framing.unpack(schemas.encode_local(message)),
@@ -486,7 +496,7 @@ def test_the_messages_of_the_local_socket_are_read():
 
 
 def test_every_route_has_a_golden_file():
-    recorded = load(LATEST / 'peer-calls.json')
+    recorded = load_supported(LATEST / 'peer-calls.json')
     assert recorded.keys() == calls.CALLS.keys(), ADVICE
     paths = {
         step['path']
@@ -495,12 +505,12 @@ def test_every_route_has_a_golden_file():
         if step['status'] < 300
     }
     assert paths == messages.PEER_ROUTES.keys(), ADVICE
-    local = load(LATEST / 'local-messages.json')
+    local = load_supported(LATEST / 'local-messages.json')
     assert local.keys() == schemas.local_message_types().keys(), ADVICE
 
 
 def test_every_field_of_every_peer_message_has_a_golden_file():
-    recorded = load(LATEST / 'peer-messages.json')
+    recorded = load_supported(LATEST / 'peer-messages.json')
     assert {
         name: current_fields(framing.unpack(encoded))
         for name, (encoded, _) in recorded.items()

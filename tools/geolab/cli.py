@@ -161,13 +161,13 @@ def _parser():
                 'keystone',
             ),
         )
-    join = add('join', 'start a new site that joins with an invitation token')
+    join = add('join', 'add a new edge site to the running lab')
     join.add_argument('a', metavar='SITE')
     join.add_argument(
         '--by',
         required=True,
         metavar='SITE',
-        help='core site that issues the invitation',
+        help='core site that lists the new site in its peers option',
     )
     for name, text in (
         ('exec', "run a command with a site's client environment"),

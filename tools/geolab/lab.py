@@ -208,7 +208,9 @@ class Lab:
         )
 
     def join(self, name, by):
-        """Start a new site, invited by the running site ``by``."""
+        """Start a new edge site, and restart the agent of the core site
+        ``by`` with the new site in its ``peers`` option.
+        """
         if self.state['links']['kind'] != 'relay' or self.state['ipfs']:
             raise LabError(
                 'sites cannot join a lab that was started with --wan or --ipfs'
@@ -219,14 +221,14 @@ class Lab:
             )
         if name in self.sites:
             raise LabError(f'site {name} already exists')
-        self._site(by)
+        core = self.sites[self._site(by)]
         metadata = self.state['metadata']
         if metadata == galera.SHARED:
             raise LabError(f'sites cannot join a lab with {metadata}')
-        site, directory = planning.joining_site(), self.directory / name
+        site = planning.joining_site(by, core['agent'])
         galera.add_to_plan({name: site}, metadata)
         layout.write_site(
-            directory,
+            self.directory / name,
             name,
             site['endpoint'],
             site['listen'],
@@ -237,23 +239,18 @@ class Lab:
             False,
             (),
         )
-        token = self.run_geo(
-            by,
-            *('site', 'invite', name, '--address', '127.0.0.1'),
-            *('--ca-dir', str(self.directory / 'ca'), '-f', 'value'),
-            *('-c', 'token'),
-        )
+        self._keys({name: site}, cores=())
+        layout.add_peer(self.directory / by, name, site['listen'])
+        self.kill(by, 'agent')
         self._write_sites({name: site}, self.sites)
         databases.start_at_site(self, metadata, name)
-        self.run_geo(name, 'site', 'join', token)
-        self._start_all([(name, 'agent'), (name, 'glance-api')])
+        self._start_all([(by, 'agent'), (name, 'agent'), (name, 'glance-api')])
 
     def run_geo(self, site, *arguments):
         """Run a glance-geo command at a site; return its output."""
         result = processes.run(*self.command(site, ['glance-geo', *arguments]))
         if result.returncode:
-            # Omit the operands, because an invitation token is a secret.
-            command = ' '.join(arguments[:2])
+            command = ' '.join(arguments)
             raise LabError(f'{command} at {site}: {result.stderr.strip()}')
         return result.stdout.strip()
 

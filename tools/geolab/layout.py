@@ -155,6 +155,14 @@ def _write_paste(path, geo_api=False, code=None, has_cache=False):
         paste.write(file)
 
 
+def add_peer(directory, site, address):
+    """Add ``site@address`` to ``peers`` in the configuration of a site."""
+    path = directory / 'etc' / 'glance-api.conf'
+    before, option, rest = path.read_text().partition('\npeers = ')
+    comma = '' if rest.startswith('\n') else ','
+    path.write_text(f'{before}{option}{site}@{address}{comma}{rest}')
+
+
 def write_site(
     directory,
     site,

@@ -82,17 +82,21 @@ def relay(names):
     }
 
 
-def joining_site():
+def joining_site(core, address):
     """Return the plan of a site that joins a loopback lab.
 
     The site connects to the others directly, so its links cannot be cut.
+
+    :param core: the site to list in ``peers``
+    :param address: ``host:port`` of that site's agent
     """
     ports = free_ports()
     return {
         'endpoint': f'http://127.0.0.1:{next(ports)}',
         'listen': f'127.0.0.1:{next(ports)}',
         'redis_port': next(ports),
-        'peers': {},
+        'addresses': ['127.0.0.1'],
+        'peers': {core: address.split(':')},
         'ipfs_api': None,
     }
 

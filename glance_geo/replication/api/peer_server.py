@@ -106,12 +106,8 @@ class PeerServer:
                 caller,
                 messages.convert(document, route.request, 'the request'),
             )
-        except (errors.PeerMisbehaved, errors.PeerRefused) as error:
-            # A caller that may not join could be using a stolen token.
-            if route.access is Access.INVITED or isinstance(
-                error, errors.PeerMisbehaved
-            ):
-                self.rejections.note(caller.site, shorten(f'{path}: {error}'))
+        except errors.PeerMisbehaved as error:
+            self.rejections.note(caller.site, shorten(f'{path}: {error}'))
             raise
 
     def _authorize(
@@ -123,9 +119,6 @@ class PeerServer:
         :raises SiteRetired: the caller's site is retired
         """
         access = messages.PEER_ROUTES[path].access
-        if access is Access.INVITED:
-            return
-        certificates.check_member(caller)
         if access is not Access.ANY_SITE:
             self._admission.check(
                 caller,

@@ -3,7 +3,7 @@
 running.
 
 - ``membership``: the member sites, according to the site records
-- ``trust``: which sites may connect, and invitations of new sites
+- ``trust``: which sites may connect
 - ``retirement``: removes a site
 - ``site_record``: the facts that a site publishes about itself
 - ``record_cache``: avoids repeated reads of a shared backend

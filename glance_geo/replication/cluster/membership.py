@@ -288,6 +288,14 @@ def refusal(records: SiteRecords, site: str, since: Mapping[str, Any]) -> str:
     )
 
 
+def add_instructions(site: str) -> str:
+    """Return operator instructions for making a new site a member."""
+    return (
+        f'to add it, list {site}@HOST:PORT in [glance_geo] peers at a core '
+        'site, and restart glance-geo-agent there'
+    )
+
+
 def rejoin_instructions(
     records: SiteRecords, site: str, since: Mapping[str, Any]
 ) -> str:
@@ -335,7 +343,7 @@ def admit(records: SiteRecords, site: str, by: str) -> bool:
         if since is None:
             raise errors.PeerRefused(
                 f'cannot readmit site {site}: it is not retired according to '
-                f'site {by}; to add a new site, list it in [glance_geo] peers'
+                f'site {by}; {add_instructions(site)}'
             )
         if records.replicates:
             return _rejoining(present)

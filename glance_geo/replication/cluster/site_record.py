@@ -117,7 +117,7 @@ class SiteRecordPublisher:
         named: set[str] = set()
         if role is Role.CORE:
             named.update(
-                trust.invited_by(stated),
+                trust.admitted_by(stated),
                 trust.peers_to_list(
                     self._site, self.peers, self._records.list('site')
                 ),

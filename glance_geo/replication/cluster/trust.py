@@ -1,17 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Decides which sites may connect to this site, and admits invited sites.
+"""Decides which sites may connect to this site.
 
 A certificate from the CA is not sufficient. A site is trusted only if this
-site lists it in the ``peers`` option, or if a trusted core site vouches for
-it by listing or inviting it. The lists of edge sites and of untrusted sites
-are ignored. An edge site also trusts every core site whose record it has, so
-it can find the cluster through another edge site.
-
-An invited site redeems a one-time token for its member certificate. The
-credentials are kept in the inviting site's local state, so any of its nodes
-can hand them out. They are encrypted, and only the token can decrypt them.
-They are deleted when redeemed, or by the next invitation after they have
-expired.
+site lists it in the ``peers`` option, or if a trusted core site vouches for it
+in its record. The lists of edge sites and of untrusted sites are ignored. An
+edge site also trusts every core site whose record it has, so it can find the
+cluster through another edge site.
 """
 
 import threading
@@ -28,7 +22,7 @@ from typing import Any
 
 from glance_geo.core import errors, overlay, topology
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.records.record import REVOKED, Record
+from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.roles import Role
 from glance_geo.core.site_info import SiteInfo
@@ -38,8 +32,6 @@ from glance_geo.replication.cluster.membership import Nodes
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.rpc.limits import host_key
-from glance_geo.replication.rpc.local_messages import InviteRequest
-from glance_geo.replication.rpc.messages import Empty
 from glance_geo.replication.rpc.peer_client import PeerClient, SiteDirectory
 from glance_geo.replication.rpc.transport import Transport
 from glance_geo.replication.runtime.clock import Clock
@@ -48,48 +40,41 @@ from glance_geo.replication.runtime.clock import Clock
 # untrusted site connects, because it may just have been admitted.
 _KNOWN_SECONDS = 30.0
 _UNKNOWN_SECONDS = 5.0
-_INVITED = 'invited'
+# The stored name of the field that ``admitted_by`` reads.
+_ADMITTED = 'invited'
 # Minimum number of its ``peers`` that a site lists in its record.
 _NAMED = 8
 REVOKED_KEYS = 'revoked keys'
-
-STATE_KEY = 'invitations'
-"""Local state key of the pending invitations, a mapping by site name.
-
-Each has ``issued`` (issue time of the token's certificate, which identifies
-the token) and ``ends`` (expiry), both in microseconds since 1970,
-``sealed`` (the encrypted credentials) and ``zone`` (empty for none).
-"""
 
 
 def vouched_sites(record: Record) -> Iterable[str]:
     """Return the sites that a site's record declares as trusted.
 
-    These are a core site's configured peers and the sites that it invited.
-    Invitations outlast a demotion, because only a core site can write them.
+    These are a core site's configured peers and the sites that it admitted.
+    Admissions outlast a demotion, because only a core site can write them.
     """
     info = SiteInfo.from_record(record)
     return {
         *(info.peers if info.role == Role.CORE else ()),
-        *invited_by(record),
+        *admitted_by(record),
     }
 
 
-def invited_by(record: Record | None) -> Iterable[str]:
-    """Return the sites that one site has invited or admitted to the cluster.
+def admitted_by(record: Record | None) -> Iterable[str]:
+    """Return the sites that a site trusts in addition to its configured peers.
 
-    That site trusts them in addition to its configured peers.
+    These are the sites that it readmitted, took over from a retired site, or
+    added with a command of release 0.10.0.
 
-    :param record: the membership record of the inviting site; None gives an
-        empty result
+    :param record: the site's record; None gives an empty result
     """
     return (
-        () if record is None else resolved_values(record).get(_INVITED) or ()
+        () if record is None else resolved_values(record).get(_ADMITTED) or ()
     )
 
 
 def vouch_for(records: SiteRecords, own: str, *sites: str) -> None:
-    """Add sites to this site's record as invited, so that every site that
+    """Add sites to this site's record as admitted, so that every site that
     trusts this site also trusts them. Idempotent.
 
     :param own: name of this site
@@ -97,11 +82,11 @@ def vouch_for(records: SiteRecords, own: str, *sites: str) -> None:
     """
 
     def change(present: Record | None) -> dict[str, Any] | None:
-        invited = {*invited_by(present)}
+        admitted = {*admitted_by(present)}
         return (
             None
-            if invited.issuperset(sites)
-            else {_INVITED: sorted(invited.union(sites))}
+            if admitted.issuperset(sites)
+            else {_ADMITTED: sorted(admitted.union(sites))}
         )
 
     records.update('site', own, change)
@@ -123,7 +108,7 @@ def trusted_sites(
     """Return the trusted sites, each mapped to a site that vouches for it.
 
     Trust is transitive: it starts at this site and follows the peer and
-    invitation lists in the site records.
+    admission lists in the site records.
 
     :param site: name of this site
     :param named: the sites in this site's ``peers`` option
@@ -145,7 +130,7 @@ def trusted_sites(
         (record for record in site_records if record.id == site), None
     )
     cores = membership.core_sites(site_records) if role is Role.EDGE else ()
-    vouches[site] = {*named, *invited_by(own_record), *cores}
+    vouches[site] = {*named, *admitted_by(own_record), *cores}
     vouched_by: dict[str, str] = {site: site}
     waiting = deque([site])
     while waiting:
@@ -261,10 +246,8 @@ def check_peer(records: SiteRecords, peer: Certificate) -> None:
     """Check that a remote site's certificate is still acceptable.
 
     :param records: provides the site's record, which stores revocations
-    :raises PeerRefused: the certificate has expired, is revoked, or is an
-        invitation that is only valid for joining
+    :raises PeerRefused: the certificate has expired or is revoked
     """
-    certificates.check_member(peer)
     try:
         record = records.get('site', peer.site)
     except errors.GeoError:
@@ -342,9 +325,8 @@ class Admission:
         check_certificate(record, caller, self._records.now_us())
         if not self.is_trusted(site):
             raise errors.PeerRefused(
-                f'site {site} is not a trusted member: run "glance-geo site '
-                f'admit {site} --new" at a core site, or add {site}@host:port '
-                f'to [glance_geo] peers at site {self._site}'
+                f'site {site} is not a trusted member: '
+                f'{membership.add_instructions(site)}'
             )
 
     def expect(self, site_hosts: Iterable[tuple[str, str]]) -> None:
@@ -387,7 +369,7 @@ class Admission:
         """Return the sites that may exchange requests with this site.
 
         A site is trusted if an already trusted site vouches for it by listing
-        it as a peer or as invited. The result is cached for 30 seconds.
+        it as a peer or as admitted. The result is cached for 30 seconds.
 
         :param wanted: a site that the caller is looking for; if it is not in
             the cached result, the cache expires after 5 seconds instead
@@ -511,125 +493,3 @@ class ClientFactory(SiteDirectory):
 
     def local_address(self) -> Address | None:
         return self._address()
-
-
-def check_new(records: SiteRecords, site: str) -> None:
-    """Check that a site name is unused according to the local records.
-
-    :raises PeerRefused: an active or retired site has this name
-    """
-    record = records.get('site', site)
-    if record is None:
-        return
-    if membership.retired(record):
-        raise errors.PeerRefused(
-            f'the name {site} belongs to a retired site: use another name, '
-            f'or readmit that site with "glance-geo site admit {site}"'
-        )
-    if SiteInfo.from_record(record).is_published:
-        raise errors.PeerRefused(
-            f'site {site} already exists: use another name'
-        )
-
-
-def _check_unused(record: Record | None, certificate: Certificate) -> None:
-    """Check that neither this token nor a newer one has been redeemed."""
-    if certificate.issued <= membership.revoked(record):
-        raise errors.PeerRefused(
-            f'this invitation token for site {certificate.site}, or a newer '
-            'one, was already used. If you did not use it, it may have been '
-            f'stolen: retire site {certificate.site}. Run "glance-geo site '
-            'invite" to create a new token'
-        )
-
-
-class Invitations:
-    """Stores and redeems the one-time invitations that this site issues to new
-    sites.
-
-    Safe for concurrent use by several threads and nodes.
-    """
-
-    def __init__(self, site: str, records: SiteRecords, admission: Admission):
-        self._site = site
-        self._records = records
-        self._admission = admission
-
-    def offer(self, request: InviteRequest) -> Empty:
-        """Store an invitation that allows a new site to join the cluster.
-
-        It replaces any earlier invitation for the same site name.
-
-        :raises PeerRefused: a site with this name already exists
-        """
-        site = request.site
-        membership.require_core(self._records, f'invite site {site}')
-        check_new(self._records, site)
-        now_us = self._records.now_us()
-        self._records.local_state.change(
-            STATE_KEY,
-            lambda present: {
-                **{
-                    name: invitation
-                    for name, invitation in present.items()
-                    if invitation['ends'] > now_us
-                },
-                site: {
-                    'issued': request.issued,
-                    'ends': request.ends,
-                    'sealed': request.sealed,
-                    'zone': request.zone,
-                },
-            },
-        )
-        return Empty()
-
-    def take(self, caller: Certificate) -> bytes:
-        """Redeem an invitation token and trust the new site. Succeeds only
-        once per token.
-
-        :param caller: the certificate contained in the token
-        :returns: the credentials that the token decrypts
-        :raises PeerRefused: the token is unknown, has expired or was already
-            used
-        :raises BackendUnavailable: the metadata backend failed; the caller may
-            retry
-        """
-        site = caller.site
-        membership.require_core(self._records, f'admit site {site}')
-        _check_unused(self._records.get('site', site), caller)
-        invitation = self._records.local_state.get(STATE_KEY).get(site)
-        if invitation is None or invitation['issued'] != caller.issued:
-            raise errors.PeerRefused(
-                f'site {self._site} has no invitation for site {site} that '
-                'matches this token: a newer token has replaced it. Use the '
-                'newest token, or create one with "glance-geo site invite"'
-            )
-        if invitation['ends'] <= self._records.now_us():
-            raise errors.PeerRefused(
-                f'the invitation token for site {site} has expired: create a '
-                'new one with "glance-geo site invite"'
-            )
-        check_new(self._records, site)
-
-        def spend(present: Record | None) -> dict[str, Any]:
-            # Another node of this site may have redeemed the token meanwhile.
-            _check_unused(present, caller)
-            zone = invitation['zone']
-            return {'zone': zone} if zone else {}
-
-        # Revoke the token's certificate at all sites.
-        self._records.update(
-            'site', site, spend, extra={REVOKED: caller.issued}
-        )
-        vouch_for(self._records, self._site, site)
-        self._admission.refresh()
-        self._records.local_state.change(
-            STATE_KEY,
-            lambda present: {
-                name: pending
-                for name, pending in present.items()
-                if name != site
-            },
-        )
-        return bytes(invitation['sealed'])

@@ -6,6 +6,5 @@
 - ``certificates``: reads the node identity from a certificate
 - ``tls``: loads a node's credentials, and explains handshake errors
 - ``signing``: signs and verifies messages with node keys
-- ``tokens``: invitation tokens for new sites
 - ``record_keys``: signs and verifies metadata records
 """

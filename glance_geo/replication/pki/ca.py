@@ -378,19 +378,18 @@ class _Authority:
         """Whether ``ca.crt`` has the key of an earlier CA."""
         return len(record_keys.authority_keys(self.trusted)) > 1
 
-    def sign(
+    def issue(
         self,
         site: str,
         node: str,
         addresses: Sequence[str],
-        days: float,
+        days: int,
         role: Role,
-        is_invitation: bool = False,
     ) -> tuple[bytes, bytes]:
         """Return a new node certificate and its private key, both as PEM.
 
         The certificate expires after ``days``, or with the CA if that is
-        earlier.
+        earlier. The CA's directory keeps a copy of it.
 
         :raises ConfigurationInvalid: the CA has expired
         """
@@ -405,13 +404,12 @@ class _Authority:
             )
         key = ec.generate_private_key(ec.SECP256R1())
         issued = self._clock.time_us()
-        uris = [certificates.uri(site, node, issued, is_invitation, role)]
-        if not is_invitation:
-            uris.append(
-                record_keys.credential_uri(
-                    self.key, site, role, issued, key.public_key()
-                )
-            )
+        uris = [
+            certificates.uri(site, node, issued, role),
+            record_keys.credential_uri(
+                self.key, site, role, issued, key.public_key()
+            ),
+        ]
         names: list[x509.GeneralName] = [
             x509.UniformResourceIdentifier(uri) for uri in uris
         ]
@@ -457,25 +455,9 @@ class _Authority:
             )
             .sign(self.key, hashes.SHA256())
         )
-        return (
-            certificate.public_bytes(serialization.Encoding.PEM),
-            _key_bytes(key),
-        )
-
-    def issue(
-        self,
-        site: str,
-        node: str,
-        addresses: Sequence[str],
-        days: int,
-        role: Role,
-    ) -> tuple[bytes, bytes]:
-        """Create a certificate and key like ``sign``, and record the
-        certificate as issued.
-        """
-        pair = self.sign(site, node, addresses, days, role)
-        save_issued(self.directory, pair[0])
-        return pair
+        encoded = certificate.public_bytes(serialization.Encoding.PEM)
+        save_issued(self.directory, encoded)
+        return encoded, _key_bytes(key)
 
 
 def create_node(
@@ -545,72 +527,12 @@ def renew_node(
     _write_pair(directory, *pair)
 
 
-class NodeKeys(NamedTuple):
-    """The contents of the four key files that a node needs to join the
-    cluster.
-
-    :ivar trusted: PEM certificates of the trusted certificate authorities
-    :ivar certificate: the node's certificate, as PEM
-    :ivar key: the node's private key, as PEM
-    :ivar location_keys: shared keys that sign image location URLs; may be
-        empty
-    """
-
-    trusted: bytes
-    certificate: bytes
-    key: bytes
-    location_keys: bytes = b''
-
-
 def authority_name(directory: Path) -> str:
     """Return the common name of the certificate authority (CA) in a directory.
 
     :raises ConfigurationInvalid: the directory contains no usable CA
     """
     return certificates.common_name(_Authority(directory).certificate.subject)
-
-
-def invite(
-    ca_dir: Path,
-    site: str,
-    addresses: Sequence[str],
-    hours: float,
-    days: int,
-    role: Role = Role.EDGE,
-) -> tuple[NodeKeys, NodeKeys]:
-    """Create the temporary and the permanent credentials for an invited site.
-
-    :param ca_dir: directory of the certificate authority (CA)
-    :param hours: validity period of the temporary certificate, which is only
-        valid for joining
-    :param days: validity period of the permanent certificate
-    :returns: (keys for the invitation token, keys that the site receives when
-        it joins)
-    :raises ConfigurationInvalid: there is no usable CA
-    """
-    ca = _Authority(ca_dir)
-    # The order matters: using the later certificate revokes the earlier one.
-    temporary = ca.sign(
-        site, site, addresses, hours / 24, Role.EDGE, is_invitation=True
-    )
-    permanent = ca.issue(site, site, addresses, days, role)
-    return (
-        NodeKeys(ca.trusted, *temporary),
-        NodeKeys(ca.trusted, *permanent, ca.location_keys),
-    )
-
-
-def write_keys(keys: NodeKeys, *paths: str) -> None:
-    """Write a node's key files, creating their directories if necessary.
-
-    :param paths: paths for the CA certificates, the certificate, the private
-        key and the location keys, in this order
-    """
-    for path, data, mode in zip(
-        map(Path, paths), keys, (0o644, 0o644, 0o640, 0o640), strict=True
-    ):
-        ownership.make_directory(path.parent)
-        write_file(path, data, mode)
 
 
 def _write_pair(directory: Path, certificate: bytes, key: bytes) -> None:

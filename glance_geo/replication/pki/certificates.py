@@ -20,7 +20,6 @@ from glance_geo.core import errors
 from glance_geo.core.roles import Role
 
 SCHEME = 'glance-geo'
-_INVITATION = 'purpose=invitation'
 SECOND_US = 1_000_000
 DAY_US = 86_400 * SECOND_US
 BACKDATE_US = DAY_US
@@ -36,8 +35,6 @@ class Certificate(NamedTuple):
     :ivar expires_at: expiry time, in microseconds since 1970
     :ivar authority: common name of the certificate authority (CA) that signed
         it
-    :ivar is_invitation: the certificate is part of an invitation token, and is
-        only valid for joining
     """
 
     site: str
@@ -45,7 +42,6 @@ class Certificate(NamedTuple):
     issued: int
     expires_at: int
     authority: str = ''
-    is_invitation: bool = False
     role: Role = Role.EDGE
 
     def days_left(self, now_us: int) -> int:
@@ -56,29 +52,17 @@ class Certificate(NamedTuple):
         return (self.expires_at - now_us) // DAY_US
 
 
-def uri(
-    site: str,
-    node: str,
-    issued: int,
-    is_invitation: bool = False,
-    role: Role = Role.EDGE,
-) -> str:
+def uri(site: str, node: str, issued: int, role: Role = Role.EDGE) -> str:
     """Return the URI that identifies a node in its certificate.
 
     :param issued: time of issue, in microseconds since 1970
-    :param is_invitation: mark the certificate as only valid for joining
     """
-    purpose = f'&{_INVITATION}' if is_invitation else ''
-    return f'{SCHEME}://{site}/{node}?issued={issued}&role={role}{purpose}'
+    return f'{SCHEME}://{site}/{node}?issued={issued}&role={role}'
 
 
 def _role(uri: str) -> Role:
     is_core = f'role={Role.CORE}' in urlsplit(uri).query.split('&')
     return Role.CORE if is_core else Role.EDGE
-
-
-def _is_invitation(uri: str) -> bool:
-    return _INVITATION in urlsplit(uri).query.split('&')
 
 
 def parse_uri(value: str) -> tuple[str, str, int] | None:
@@ -88,7 +72,12 @@ def parse_uri(value: str) -> tuple[str, str, int] | None:
         if the URI does not identify a node
     """
     parts = urlsplit(value)
-    issued = parse_qs(parts.query).get('issued', [''])[0]
+    query = parse_qs(parts.query)
+    # The CA of release 0.10.0 also signed certificates for invitation tokens,
+    # which name a site and have ``purpose=invitation``.
+    if 'purpose' in query:
+        return None
+    issued = query.get('issued', [''])[0]
     if parts.scheme != SCHEME or not parts.netloc or not issued.isdecimal():
         return None
     return parts.netloc, parts.path.lstrip('/'), int(issued)
@@ -113,7 +102,6 @@ def from_peer_cert(peer_cert: Mapping[str, Any] | None) -> Certificate:
                 *node,
                 _time(peer_cert['notAfter']),
                 issuer.get('commonName', ''),
-                _is_invitation(value),
                 _role(value),
             )
     raise errors.PeerRefused(
@@ -137,7 +125,6 @@ def read(certificate: x509.Certificate) -> Certificate:
                 *node,
                 _us(certificate.not_valid_after_utc),
                 common_name(certificate.issuer),
-                _is_invitation(uri),
                 _role(uri),
             )
     raise errors.ConfigurationInvalid(
@@ -184,18 +171,6 @@ def _us(at: datetime.datetime) -> int:
 @functools.lru_cache  # every request parses one of a few dates
 def _time(text: str) -> int:
     return ssl.cert_time_to_seconds(text) * SECOND_US
-
-
-def check_member(certificate: Certificate) -> None:
-    """Check that a certificate belongs to a node, and not to an invitation.
-
-    :raises PeerRefused: it is only valid for joining
-    """
-    if certificate.is_invitation:
-        raise errors.PeerRefused(
-            f'the certificate of {certificate.site} belongs to an '
-            'invitation, which is only valid for "glance-geo site join"'
-        )
 
 
 def expired_message(certificate: Certificate) -> str:

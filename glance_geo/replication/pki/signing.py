@@ -134,9 +134,7 @@ def _load_trusted(
         identity, key = certificates.read(parsed), parsed.public_key()
     except (ValueError, errors.ConfigurationInvalid):
         return None
-    if identity.is_invitation or not isinstance(
-        key, ec.EllipticCurvePublicKey
-    ):
+    if not isinstance(key, ec.EllipticCurvePublicKey):
         return None
     ca = issuer(parsed, x509.load_pem_x509_certificates(authorities))
     if ca is None:

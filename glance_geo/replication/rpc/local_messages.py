@@ -29,7 +29,6 @@ from glance_geo.replication.rpc.messages import (
     Count,
     Empty,
     Message,
-    Name,
     PlacementRequest,
     Request,
     Response,
@@ -233,22 +232,6 @@ class AuditOutcome(Result, frozen=True):
     error: str | None = None
 
 
-class InviteRequest(Message, frozen=True):
-    """Stores an invitation for a new site.
-
-    :ivar issued: issue time of the token's certificate, in microseconds since
-        1970
-    :ivar ends: expiry time of the token, in the same unit
-    :ivar sealed: the new site's encrypted credentials
-    """
-
-    site: Name
-    issued: Count
-    ends: Count
-    sealed: bytes
-    zone: str = ''
-
-
 class DrainState(Result, frozen=True):
     """Whether this site is being drained, and the progress if it is known."""
 
@@ -387,7 +370,6 @@ RESUME = LocalRoute('/resume', ResumeRequest, TransfersStatus)
 
 SYNC = LocalRoute('/sync', Empty, Empty)
 PROBE = LocalRoute('/reach', Empty, dict[str, SiteProbe], LocalPool.SITES)
-INVITE = LocalRoute('/invite', InviteRequest, Empty)
 DRAIN = LocalRoute('/drain', Empty, Empty)
 DRAIN_STATE = LocalRoute('/drained', Empty, DrainState)
 CANCEL_DRAIN = LocalRoute('/stay', Empty, Empty)

@@ -252,12 +252,6 @@ class PlacementRequest(Message, frozen=True):
 
 
 # -- membership and liveness --------------------------------------------------
-class JoinResponse(Message, frozen=True):
-    """The credentials of an invited site, which only its token decrypts."""
-
-    sealed: bytes
-
-
 class LeaveRequest(Message, frozen=True):
     """Asks a peer to retire the caller's site.
 
@@ -444,8 +438,6 @@ class Access(enum.Enum):
     that in the request's ``bootstrap`` field."""
     ANY_SITE = enum.auto()
     """Also retired sites, and sites that are not trusted yet."""
-    INVITED = enum.auto()
-    """Also the holder of an invitation token."""
 
 
 class PeerPool(enum.StrEnum):
@@ -512,7 +504,6 @@ CLAIM_HOME = PeerRoute('/v1/home', ImageRequest, bytes, 4 * KIB)
 SITE_RECORD = PeerRoute(
     '/v1/standing', Empty, bytes, KIB, access=Access.ANY_SITE
 )
-JOIN = PeerRoute('/v1/join', Empty, JoinResponse, KIB, access=Access.INVITED)
 LEAVE = PeerRoute('/v1/leave', LeaveRequest, Empty, _LARGE)
 PROBE = PeerRoute('/v1/reach', ProbeRequest, ProbeResponse, 64 * KIB)
 PROGRESS = PeerRoute('/v1/progress', ProgressRequest, LiveReports, KIB)

@@ -22,12 +22,10 @@ from glance_geo.core.user_messages import shorten
 from glance_geo.replication.pki import certificates
 from glance_geo.replication.pki.certificates import Certificate
 from glance_geo.replication.pki.tls import (
-    TLS,
     is_certificate_error,
     is_expiry_error,
 )
 from glance_geo.replication.rpc import framing, messages
-from glance_geo.replication.rpc.limits import MinimumRatePolicy
 from glance_geo.replication.rpc.messages import (
     BlockRequest,
     BlockResponse,
@@ -44,13 +42,9 @@ from glance_geo.replication.rpc.messages import (
     RoundMessage,
     StatesRequest,
 )
-from glance_geo.replication.rpc.transport import (
-    HTTPSTransport,
-    Transport,
-    TransportClosed,
-)
+from glance_geo.replication.rpc.transport import Transport, TransportClosed
 from glance_geo.replication.rpc.vector_cache import PeerVectorCache
-from glance_geo.replication.runtime.clock import Clock, SystemClock
+from glance_geo.replication.runtime.clock import Clock
 
 LOG = logging.getLogger(__name__)
 
@@ -74,7 +68,6 @@ _ERRORS_BY_STATUS: dict[int, type[errors.GeoError]] = {
     410: errors.SiteRetired,
     423: errors.TransferPaused,
 }
-_DEFAULT_PACE = MinimumRatePolicy()
 
 
 def _clock_offset(date_header: str | None, now: float) -> int | None:
@@ -108,21 +101,6 @@ class SiteDirectory(Protocol):
 
     def local_address(self) -> Address | None:
         """Return the address that this node advertises to its peers."""
-
-
-class EmptyDirectory(SiteDirectory):
-    """The directory of a process without site records, such as a site that is
-    joining. Every certificate from a trusted CA is accepted.
-    """
-
-    def check_peer(self, certificate: Certificate) -> None:
-        pass
-
-    def failover_addresses(self, site: str) -> Sequence[Address]:
-        return ()
-
-    def local_address(self) -> Address | None:
-        return None
 
 
 class _Response:
@@ -617,25 +595,3 @@ class PeerClient:
                     f'is {maximum} bytes'
                 )
         return b''.join(pieces)
-
-
-def direct_client(
-    site: str,
-    host: str,
-    port: int,
-    tls: TLS,
-    timeout: float,
-    pace: MinimumRatePolicy = _DEFAULT_PACE,
-) -> PeerClient:
-    """Return an HTTPS client for a process that has no site records.
-
-    :param timeout: seconds to wait for a connection or for the start of a
-        response
-    """
-    return PeerClient(
-        site,
-        Address(host, port),
-        HTTPSTransport(tls, timeout, pace),
-        SystemClock(),
-        EmptyDirectory(),
-    )

@@ -33,7 +33,7 @@ def lab_for(nemesis: str, engine: str, directory: Path) -> Lab:
     lab = Lab(directory)
     # Sites can't join a lab whose links are shaped.
     wan = None if nemesis == 'membership' else 'delay=10ms'
-    # The membership nemesis invites and retires at any of these sites.
+    # The membership nemesis adds and retires sites at any of these sites.
     # Clients that wait for the end of a fault would record nothing during it.
     extra = ('[glance_geo]', 'read_stall_timeout = 0')
     lab.up(list(nemeses.SITES), engine, wan, extra=extra, cores=nemeses.SITES)
