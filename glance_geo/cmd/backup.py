@@ -15,6 +15,7 @@ from glance_geo.core.backups import DAY_SECONDS, DEFAULT_RETENTION_DAYS
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.disk import open_files
 from glance_geo.operations import backup_images, backups, restore
+from glance_geo.operations import metadata as metadata_files
 
 _PACK_BYTES = Column('Pack Size', 'pack_bytes', cells.size)
 _COPIED_BYTES = Column('Copied', 'copied_bytes', cells.size)
@@ -52,17 +53,16 @@ class _BackupCommand(output.ShowOne):
     """A command whose arguments select a backup and its parts.
 
     :cvar data_help: the help of ``--data``
+    :cvar path_help: the help of the positional argument
     """
 
     data_help = ''
+    path_help = 'Directory that holds the backup'
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
-            'directory',
-            metavar='DIR',
-            type=Path,
-            help='Directory that holds the backup',
+            'directory', metavar='PATH', type=Path, help=self.path_help
         )
         parser.add_argument(
             '--data',
@@ -120,7 +120,10 @@ class BackupCreate(_BackupCommand):
     previous backup may have destroyed a deleted image.
     """
 
-    examples = ('backup create /mnt/backup/paris',)
+    examples = (
+        'backup create /mnt/backup/paris',
+        'backup create /mnt/backup/paris-metadata --data none',
+    )
 
     data_help = (
         'Image data to back up: "packs" for the chunk store (default), or '
@@ -337,7 +340,7 @@ def _select_with_metadata(directory):
 
 
 class BackupRestore(_BackupCommand):
-    """Restore this node, or single images, from a backup.
+    """Restore this node, single images or metadata from a backup.
 
     With --image, the command recovers images under new IDs while the services
     are running, also if the images were deleted. The backup may be that of any
@@ -352,14 +355,27 @@ class BackupRestore(_BackupCommand):
 
     If there are other sites, the restored site rejects writes until it has
     received their changes, including deletions.
+
+    If PATH is a metadata file, --merge is required. The command then merges
+    the records of the file into this site while the services are running, and
+    is safe to run again. The file may be that of any site.
+
+    Warning: the signatures in a backup are not verified. A core site signs the
+    restored records, so all sites accept them. Do not restore a file from an
+    edge site that may be compromised.
     """
 
     examples = (
         'backup restore /mnt/backup/paris --dry-run',
         'backup restore /mnt/backup/paris',
         'backup restore /mnt/backup/paris --image ID',
+        'backup restore unseen.geo --merge',
     )
 
+    path_help = (
+        'Directory that holds the backup, or one metadata file: '
+        'metadata-*.geo in a backup, or the file that "site bootstrap" wrote'
+    )
     data_help = (
         'Image data to restore: "packs" for the chunk store, if the backup '
         'has it (default), or "none" to leave the chunk store unchanged'
@@ -422,8 +438,14 @@ class BackupRestore(_BackupCommand):
 
     def take_action(self, parsed_args):
         conf = self._read_configuration(parsed_args)
+        path = parsed_args.directory
+        if path.exists() and not path.is_dir():
+            return _merge_file(conf, parsed_args)
         if parsed_args.image:
             return self._restore_images(conf, parsed_args)
+        return self._restore_node(conf, parsed_args)
+
+    def _restore_node(self, conf, parsed_args):
         directory = parsed_args.directory
         backup = restore.select_backup(
             directory, not parsed_args.no_metadata, parsed_args.data == 'packs'
@@ -482,6 +504,23 @@ class BackupRestore(_BackupCommand):
                 'site is reachable, "glance-geo site resume" allows writes.'
             )
         return _RESTORE_COLUMNS, dataclasses.astuple(result)
+
+
+def _merge_file(conf, parsed_args):
+    """Merge one metadata file into this site; return the columns and row."""
+    path = str(parsed_args.directory)
+    if not parsed_args.merge or parsed_args.image or parsed_args.no_metadata:
+        raise errors.ConfigurationInvalid(
+            f'{path} is a file, whose records can only be merged into this '
+            'site: give --merge without --image and --no-metadata, or specify '
+            'the directory of a backup'
+        )
+    if parsed_args.dry_run:
+        return ('Records',), (metadata_files.check_file(path),)
+    result = metadata_files.import_file(
+        metadata.installed_data_api(conf).records, path, ProgressBars()
+    )
+    return ('Records', 'Changed'), (result.records, result.changed)
 
 
 def _format_new_ids(ids):

@@ -1,73 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands that export, import and migrate a site's metadata."""
+"""The command that copies a site's metadata to another backend."""
 
 from glance_geo.assembly import metadata
 from glance_geo.cmd import output
 from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import options
-
-
-class MetadataExport(output.ShowOne):
-    """Export all metadata of this site to a file.
-
-    The file describes the images of all projects, so keep it private. An
-    existing file is replaced. If a record cannot be read, the existing file is
-    kept, and the readable records are written to FILE.incomplete.
-    """
-
-    examples = ('metadata export /mnt/backup/paris.metadata',)
-
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
-        parser.add_argument(
-            'file', metavar='FILE', help='File to write the metadata to'
-        )
-        return parser
-
-    def take_action(self, parsed_args):
-        from glance_geo.operations import metadata as operations
-
-        conf = self.app.configuration()
-        with metadata.metadata_reader(
-            conf, conf[options.GROUP].metadata_backend
-        ) as records:
-            count = operations.export(
-                records, parsed_args.file, ProgressBars()
-            )
-        return ('File', 'Records'), (parsed_args.file, count)
-
-
-class MetadataImport(output.ShowOne):
-    """Merge exported metadata into this site.
-
-    The records in the file are merged with the existing records. The command
-    is safe to run again. Changed counts the records that the import added or
-    modified.
-
-    Warning: the file is trusted, and its signatures are not verified. A core
-    site signs the imported records, so all sites accept them. Do not import a
-    file from an edge site that may be compromised.
-    """
-
-    examples = ('metadata import /mnt/backup/paris.metadata',)
-
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
-        parser.add_argument(
-            'file',
-            metavar='FILE',
-            help='File that "metadata export" or "site bootstrap" wrote',
-        )
-        return parser
-
-    def take_action(self, parsed_args):
-        from glance_geo.operations import metadata as operations
-
-        records = metadata.installed_data_api(self.app.configuration()).records
-        result = operations.import_file(
-            records, parsed_args.file, ProgressBars()
-        )
-        return ('Records', 'Changed'), (result.records, result.changed)
 
 
 class MetadataMigrate(output.ShowOne):

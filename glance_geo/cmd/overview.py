@@ -2,7 +2,7 @@
 """The list of commands in ``glance-geo --help``, grouped by topic.
 
 cliff lists commands alphabetically, which hides the few that operators need
-every day among more than sixty others.
+every day among the others.
 """
 
 from collections.abc import Iterator
@@ -77,8 +77,6 @@ TOPICS = {
         'backup create',
         'backup list',
         'backup restore',
-        'metadata export',
-        'metadata import',
         'metadata migrate',
         'store adopt',
         'metadefs load',
@@ -151,34 +149,22 @@ Options:
 Output options, which follow the command:
 {OUTPUT_OPTIONS}
 Run "glance-geo COMMAND --help" for the arguments and examples of a command.
+Run "glance-geo complete" to print a completion script for bash.
 """
-_BUILT_IN_SUMMARIES = {
-    'complete': 'Print a command completion script for bash',
-    'help': 'Show the help of a command',
-}
 
 
 def _format_section(app: Any, heading: str, names: Any) -> Iterator[str]:
     yield f'{heading}:\n'
     for name in names:
-        summary = _BUILT_IN_SUMMARIES.get(name)
-        if summary is None:
-            command_class = app.command_manager.commands[name].load()
-            summary = (command_class.__doc__ or '').partition('\n')[0]
+        command_class = app.command_manager.commands[name].load()
+        summary = (command_class.__doc__ or '').partition('\n')[0]
         yield f'  {name:<19}  {summary.rstrip(".")}\n'
     yield '\n'
 
 
 def format_overview(app: Any) -> str:
     """Return the text of ``glance-geo --help`` for a cliff application."""
-    grouped = {name for names in TOPICS.values() for name in names}
-    sections = {
-        'Everyday commands': EVERYDAY_COMMANDS,
-        **TOPICS,
-        'Other commands': sorted(
-            app.command_manager.commands.keys() - grouped
-        ),
-    }
+    sections = {'Everyday commands': EVERYDAY_COMMANDS, **TOPICS}
     lines = [
         line
         for heading, names in sections.items()

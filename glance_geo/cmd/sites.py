@@ -247,7 +247,7 @@ class SiteBootstrap(confirmation.DestructiveCommand):
     The command first downloads all metadata of the other site. If the download
     fails, nothing is changed. The command then deletes the local metadata.
     Local records that the other site has not seen are saved to the --export
-    file, so that you can inspect and import them.
+    file, from which "glance-geo backup restore --merge" can add them again.
 
     Exits with status 1 if the copy is incomplete, because this site rejects
     records or the other site cannot read them.
@@ -347,5 +347,5 @@ def _format_omissions(result, source, export_path):
         yield (
             f'Saved {format_count(result.unseen, "record")} that site '
             f'{source} has not seen to {export_path}. To keep them, run '
-            f'"glance-geo metadata import {export_path}".'
+            f'"glance-geo backup restore {export_path} --merge".'
         )

@@ -39,30 +39,18 @@ def export(
 ) -> int:
     """Export all metadata to a file, and return the number of records.
 
-    The file contains the images of all projects. An existing file is replaced,
-    unless a record is unreadable: the readable records are then written to
-    ``<path>.incomplete``.
+    The file contains the images of all projects. An existing file is replaced.
 
     :raises MigrationIncomplete: some records are unreadable; all others were
         written
     """
     total = sum(1 for _ in records.everything())
-    name = record_files.write(
+    record_files.write(
         path,
         with_progress(records.everything(), 'export', total, progress),
         total,
-        records.unreadable,
     )
-    _raise_if_unreadable(
-        records.unreadable,
-        'this site',
-        (
-            ''
-            if name == path
-            else f'. The existing file {path} was kept; the readable records '
-            f'are in {name}'
-        ),
-    )
+    _raise_if_unreadable(records.unreadable, 'this site')
     return total
 
 
@@ -79,6 +67,18 @@ def import_file(
     result, rejected = merge_file(records, path, progress, resend=True)
     _raise_if_unreadable(rejected, path)
     return result
+
+
+def check_file(path: str) -> int:
+    """Read a whole metadata file, and return the number of its records.
+
+    :raises ConfigurationInvalid: the file is damaged or has another format
+    :raises MigrationIncomplete: some records are unreadable
+    """
+    _, file_records, unreadable = record_files.read(path)
+    count = sum(1 for _ in file_records)
+    _raise_if_unreadable(unreadable, path)
+    return count
 
 
 def merge_file(
@@ -158,20 +158,17 @@ def _format_keys(record_keys: Collection[str]) -> str:
     )
 
 
-def _raise_if_unreadable(
-    unreadable: Mapping[str, str], origin: str, suffix: str = ''
-) -> None:
+def _raise_if_unreadable(unreadable: Mapping[str, str], origin: str) -> None:
     """Raise ``MigrationIncomplete`` if any record could not be read.
 
     :param unreadable: record key -> reason
-    :param suffix: text to append to the message
     """
     if unreadable:
         raise errors.MigrationIncomplete(
             f'{len(unreadable)} records of {origin} are unreadable or '
             'invalid and were skipped; all others were processed: '
             f'{_format_keys(unreadable)} '
-            f'({next(iter(unreadable.values()))}){suffix}'
+            f'({next(iter(unreadable.values()))})'
         )
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads and writes the file format of ``glance-geo metadata export``.
+"""Reads and writes the metadata files of backups and of ``site bootstrap``.
 
 The file is one zstd stream of frames, as used between agents (see
 ``doc/source/formats.rst``). The first frame has the format's name, its version
@@ -8,7 +8,7 @@ the file as complete.
 """
 
 import os
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from glance_geo.core import errors
@@ -22,19 +22,10 @@ _VERSION = 1
 _BLOCK_BYTES = 256 * 1024
 
 
-def write(
-    path: str,
-    records: Iterable[Record],
-    count: int,
-    unreadable: Collection[str] = (),
-) -> str:
-    """Write records to a metadata export file, atomically and durably.
+def write(path: str, records: Iterable[Record], count: int) -> None:
+    """Write records to a metadata file, atomically and durably.
 
     :param count: number of records, for the file's header
-    :param unreadable: keys of the records that could not be read, checked
-        after ``records`` is exhausted. If there are any, an existing file is
-        kept and ``<path>.incomplete`` is written instead.
-    :returns: the path that was written
     :raises ConfigurationInvalid: the file cannot be written
     :raises DiskFull: the file would use disk space that the site needs
     """
@@ -58,11 +49,8 @@ def write(
             free_space.write(framing.frames(frames(), b''), file, path)
             file.flush()
             os.fsync(file.fileno())
-        if unreadable and os.path.exists(path):
-            path += '.incomplete'
         part.replace(path)
         sync_directory(part.absolute().parent)
-        return path
     except (errors.DiskFull, errors.BackendUnavailable):
         part.unlink(missing_ok=True)
         raise
@@ -74,12 +62,12 @@ def write(
 
 
 def read(path: str) -> tuple[int, Iterator[Record], dict[str, str]]:
-    """Open a metadata export file for reading.
+    """Open a metadata file for reading.
 
     :returns: the number of records, an iterator over them, and a dictionary of
         position -> error for unreadable records, which is filled during
         iteration
-    :raises ConfigurationInvalid: the file is not an export, is truncated, or
+    :raises ConfigurationInvalid: the file has another format, is truncated, or
         is too damaged to continue; may also be raised during iteration
     """
     try:
@@ -94,8 +82,7 @@ def read(path: str) -> tuple[int, Iterator[Record], dict[str, str]]:
         )
     )
     truncated = errors.ConfigurationInvalid(
-        f'{path} is truncated; only the records before that point were '
-        'imported'
+        f'{path} is truncated; only the records before that point were read'
     )
     try:
         head = framing.unpack(next(frames))
@@ -112,8 +99,9 @@ def read(path: str) -> tuple[int, Iterator[Record], dict[str, str]]:
         StopIteration,
     ) as error:
         raise errors.ConfigurationInvalid(
-            f'{path} was not written by "glance-geo metadata export"; to '
-            'read a database, use "glance-geo metadata migrate --from URL"'
+            f'{path} is not a metadata file of a backup or of "glance-geo '
+            'site bootstrap"; to read a database, use "glance-geo metadata '
+            'migrate --from URL"'
         ) from error
     if version != _VERSION:
         raise errors.ConfigurationInvalid(
@@ -140,7 +128,7 @@ def read(path: str) -> tuple[int, Iterator[Record], dict[str, str]]:
             except errors.PeerMisbehaved as error:
                 raise errors.ConfigurationInvalid(
                     f'{path} is damaged: {error}; only the records before '
-                    'the damage were imported'
+                    'the damage were read'
                 ) from error
 
     return head['records'], iter_records(), unreadable

@@ -129,7 +129,7 @@ def find_blockers(
                 'metadata_backend has its own replication: restore its data '
                 'with its own tools, and restore the chunk store with '
                 '--no-metadata. If the backend is empty at all sites, load '
-                f'the records with "glance-geo metadata import {path}"'
+                f'the records with "glance-geo backup restore {path} --merge"'
             )
         elif not merge:
             newer = _count_newer(present, backup.vector, str(path))

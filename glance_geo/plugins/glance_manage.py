@@ -33,7 +33,8 @@ _ON_OLD_DATABASE = (
 )
 _ALTERNATIVES = {
     'export_metadefs': 'Use "openstack image metadef namespace show" for one '
-    'namespace, or "glance-geo metadata export" for all metadata',
+    'namespace, or "glance-geo backup create DIR --data none" for all '
+    'metadata',
     'purge_images_table': 'The IDs of deleted images stay reserved. To free '
     'the space of deleted images, use "glance-geo trash purge"',
 }

@@ -102,8 +102,8 @@ def test_p1_commands_see_all_images_after_a_disk_was_replaced(
         riak.start(2)
         return node.run(*words)
 
-    run(paris, 'metadata', 'export', tmp_path / 'export')
-    _, exported, _ = record_files.read(tmp_path / 'export')
+    run(paris, 'backup', 'create', tmp_path / 'backup', '--data', 'none')
+    _, exported, _ = record_files.read(*tmp_path.glob('backup/*.geo'))
     assert {r.id for r in exported if r.kind == 'image'} == images | trashed
     assert len(run(paris, 'trash', 'purge', '--all', '--yes')) == len(trashed)
     lost = str(run(rennes, 'site', 'retire', 'paris', '--force'))
@@ -115,7 +115,6 @@ def test_p1_commands_refuse_while_a_node_is_down(riak, cloud, tmp_path):
     upload(paris, 1)
     riak.kill(2)
     for words in (
-        ('metadata', 'export', tmp_path / 'export'),
         ('backup', 'create', tmp_path / 'backup'),
         ('store', 'check'),
         ('trash', 'purge', '--all', '--yes'),
@@ -124,7 +123,7 @@ def test_p1_commands_refuse_while_a_node_is_down(riak, cloud, tmp_path):
     ):
         result = paris.attempt(*words)
         assert result.status and REFUSAL in str(result), (words, result)
-    assert not list(tmp_path.glob('export*'))
+    assert not list(tmp_path.glob('backup/*.geo*'))
     # The node may have been lost together with the site.
     paris.run('site', 'retire', 'rennes', '--force')
 

@@ -166,17 +166,6 @@ def test_adoption(supported, lab, paris, rennes):
         paris.delete(image)  # It would block a drain.
 
 
-def test_export(supported, lab, tmp_path):
-    file = tmp_path / 'records'
-    if supported:
-        geo(lab, 'metadata', 'export', file)
-        geo(lab, 'metadata', 'import', file)
-    else:
-        assert_refused(lab, 'metadata', 'export', file)
-        file.touch()
-        assert_refused(lab, 'metadata', 'import', file)
-
-
 def test_backup(supported, lab, tmp_path):
     (tmp_path / 'lost+found').mkdir()  # as on a new file system
     create = 'backup', 'create', tmp_path

@@ -64,24 +64,20 @@ def test_migration_between_backends_resumes_and_verifies(
 def test_through_a_file(tmp_path):
     url = metadata_backends.url('sqlite', tmp_path)
     fill(url)
-    file = tmp_path / 'all.geo'
-    command(configure(tmp_path, url), 'metadata', 'export', str(file))
+    create = 'backup', 'create', str(tmp_path / 'backup'), '--data', 'none'
+    command(configure(tmp_path, url), *create)
+    (file,) = tmp_path.glob('backup/metadata-*.geo')
     assert file.stat().st_mode & 0o077 == 0
-    other = metadata_backends.url('sqlite', tmp_path)
-    config = configure(tmp_path, other)
-    result = json.loads(
-        command(config, 'metadata', 'import', str(file), '-f', 'json')
-    )
+    config = configure(tmp_path, metadata_backends.url('sqlite', tmp_path))
+    merge = 'backup', 'restore', str(file), '--merge'
+    result = json.loads(command(config, *merge, '-f', 'json'))
     assert result == {'records': 30, 'changed': 30}
     data = file.read_bytes()
     file.write_bytes(data[: len(data) // 2])
-    assert 'is truncated' in command(
-        config, 'metadata', 'import', str(file), ok=False
-    )
+    assert 'is truncated' in command(config, *merge, '--dry-run', ok=False)
+    assert 'is truncated' in command(config, *merge, ok=False)
     file.write_bytes(b'something else')
-    assert 'was not written by' in command(
-        config, 'metadata', 'import', str(file), ok=False
-    )
+    assert 'is not a metadata file' in command(config, *merge, ok=False)
 
 
 @pytest.mark.parametrize(
@@ -141,18 +137,8 @@ def test_an_unreadable_record_is_named_in_the_error(tmp_path):
     assert '1 records of the source are unreadable or invalid' in text
     assert 'image/i4' in text and 'Traceback' not in text
     config = configure(tmp_path, url)
-    text = command(
-        config, 'metadata', 'export', str(tmp_path / 'all.geo'), ok=False
-    )
-    assert 'image/i4' in text
-    result = json.loads(
-        command(
-            config,
-            'metadata',
-            'import',
-            str(tmp_path / 'all.geo'),
-            '-f',
-            'json',
-        )
-    )
-    assert result == {'records': 29, 'changed': 0}
+    create = 'backup', 'create', str(tmp_path / 'backup'), '--data', 'none'
+    assert 'image/i4' in command(config, *create, ok=False)
+    # The migration has saved the readable records.
+    config = configure(tmp_path, f'sqlite:///{tmp_path}/other.db')
+    assert json.loads(command(config, *create, '-f', 'json'))['records'] == 29

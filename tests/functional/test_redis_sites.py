@@ -163,7 +163,8 @@ def test_p7_a_site_retires_is_refused_admitted_and_bootstraps(lab, sites):
     )
     assert nantes.show(alone) is None
     # Records that only this site had can be imported from the export.
-    assert geo_json(lab, 'nantes', 'metadata', 'import', file)['changed'] == 1
+    merged = geo_json(lab, 'nantes', 'backup', 'restore', file, '--merge')
+    assert merged['changed'] == 1
     wait(lambda: paris.show(alone))
     wait(
         lambda: (

@@ -7,11 +7,9 @@ import itertools
 
 import pytest
 
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import record_files, sites
 from glance_geo.replication.rpc import framing
-from tests.support.damage import damage
+from tests.golden import samples
 from tests.support.markers import ID
 from tests.support.membership import bootstrap, list_peer, readmit
 from tests.support.stored_records import digest_of
@@ -70,11 +68,12 @@ def test_p1_unreplicated_records_are_exported_and_can_be_imported(cloud):
     (record,) = record_files.read(str(export))[1]
     for node in cloud:
         node.records.replication.advance(record.seen)
-    assert nantes.run('metadata', 'import', export)['changed'] == 1
+    merge = 'backup', 'restore', export, '--merge'
+    assert nantes.run(*merge)['changed'] == 1
     cloud.sync()
     assert paris.images.list().keys() == {ID, UNSEEN}
     vector = nantes.status().vector
-    assert nantes.run('metadata', 'import', export)['changed'] == 0
+    assert nantes.run(*merge)['changed'] == 0
     assert nantes.status().vector == vector
 
 
@@ -116,23 +115,27 @@ def test_a_new_site_is_admitted_and_copies_the_records_in_one_page(
         assert first[1] in (0, 1) and last[1] == last[2] > 0
 
 
-def test_p1_a_partial_export_does_not_replace_a_complete_one(tmp_path):
-    records = RecordStore(MemoryBackend(), 'paris')
-    for id in 'ik':
-        records.create('image', id, lambda present: {'name': 'x'})
-    path, unreadable = str(tmp_path / 'all.geo'), {}
+def test_p1_a_file_is_only_merged_on_request(cloud, tmp_path):
+    paris, nantes = cloud
+    nantes.run('backup', 'create', tmp_path / 'backup', '--data', 'none')
+    (file,) = tmp_path.glob('backup/metadata-*.geo')
+    restore = 'backup', 'restore', file
+    for options in (
+        [],
+        ['--merge', '--image', ID],
+        ['--merge', '--no-metadata'],
+    ):
+        assert 'give --merge' in paris.attempt(*restore, *options).messages
+    assert paris.run(*restore, '--merge', '--dry-run')['records'] > 2
+    assert UNSEEN not in paris.images.list()
+    paris.run(*restore, '--merge')
+    assert UNSEEN in paris.images.list()
+    paris.images.create()  # Unlike a restored node, the site accepts writes.
 
-    def export():
-        return record_files.write(path, records.everything(), 2, unreadable)
 
-    def exported(name):
-        return [record.id for record in record_files.read(name)[1]]
-
-    assert export() == path and exported(path) == ['i', 'k']
-    damage(records, 'image/i', 'cut short')
-    unreadable['image/i'] = 'a test'
-    assert export() == f'{path}.incomplete'
-    assert exported(path) == ['i', 'k']
-    assert exported(f'{path}.incomplete') == ['k']
-    unreadable.clear()
-    assert export() == path and exported(path) == ['k']
+def test_the_metadata_export_of_0_10_0_is_merged(make_cloud):
+    (lille,) = make_cloud('lille')
+    export = samples.ROOT / '0.10.0' / 'export.geo'
+    result = lille.run('backup', 'restore', export, '--merge')
+    assert result['changed'] == result['records'] > 0
+    assert lille.images.show(samples.IMAGE).name == 'golden'

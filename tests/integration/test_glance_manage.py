@@ -62,7 +62,7 @@ def namespaces(site):
         ('db purge --age_in_days 1', 0, 'automatically'),
         ('db purge_images_table', 1, 'glance-geo trash purge'),
         ('db_version_control', 1, 'OS_DEFAULT__CONFIG_SOURCE'),
-        ('db_export_metadefs', 1, 'glance-geo metadata export'),
+        ('db_export_metadefs', 1, 'glance-geo backup create'),
         ('db load_metadefs --merge --overwrite', 1, 'namespace delete'),
         ('db_load_metadefs /nonexistent', 1, 'no *.json files'),
     ],

@@ -143,7 +143,7 @@ def test_created_files_belong_to_the_directory_owner(node, tmp_path, rng):
     store.close()
     for arguments in (
         ('store', 'rebuild-index'),
-        ('metadata', 'export', str(node.data / 'all.geo')),
+        ('backup', 'create', str(node.data / 'backup'), '--data', 'none'),
     ):
         node.run(*arguments)
         assert node.not_theirs() == [], arguments

@@ -62,7 +62,7 @@ def test_peers_accept_the_records_of_a_copied_site(
 
 
 def test_a_core_site_trusts_an_imported_file(cloud, tmp_path):
-    """This is why the help of ``metadata import`` has a warning."""
+    """This is why the help of ``backup restore`` has a warning."""
     image, forged = cloud.create('paris'), {'data': signed_sites.data('b')}
     cloud.sync()
     thief = RecordStore(cloud['lyon'].backend, 'lyon')

@@ -155,7 +155,7 @@ def migration(target, offer):
     metadata.migrate(RecordSource(target.hostile), target.records)
 
 
-def metadata_import(target, offer):
+def metadata_file(target, offer):
     target.forge(offer)
     path = str(target.directory / 'export')
     metadata.export(target.hostile, path)
@@ -268,7 +268,7 @@ TABLE = {
         _OPERATOR,
     ),
     migration: (*_RECORDS, _NO_DATA, _OPERATOR),
-    metadata_import: (*_RECORDS, _NO_DATA, _OPERATOR),
+    metadata_file: (*_RECORDS, _NO_DATA, _OPERATOR),
     # A restore brings back the node's own replicas, which are not served.
     backup_restore: (*_RECORDS, _ZONES, _OPERATOR),
     'prefetch --from-file': (

@@ -48,7 +48,6 @@ FEATURES = {
     'trash': Feature('Restoring deleted images from the trash', ('sql',)),
     'conflicts': Feature('``conflicts list``', ('sql',)),
     'adoption': Feature('``store adopt``', ('sql',)),
-    'export': Feature('``metadata export`` and ``metadata import``', ('sql',)),
     'backup': Feature('Metadata in ``backup create``', ('sql',)),
 }
 
