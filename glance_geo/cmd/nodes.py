@@ -35,14 +35,14 @@ class NodeRemove(confirmation.DestructiveCommand):
     lists those images and fails unless you give --force.
     """
 
-    examples = ('node remove b',)
+    examples = ('node remove paris/b',)
 
     def get_parser(self, prog_name):
         parser = super().get_parser(prog_name)
         parser.add_argument(
             'node',
             metavar='NODE',
-            help='Name of the node to remove, as shown by "node list"',
+            help='Node to remove, as SITE/NODE; "node list" shows the names',
         )
         parser.add_argument(
             '--force',

@@ -251,6 +251,12 @@ def test_every_command_belongs_to_one_topic():
     )
 
 
+def test_the_help_lists_at_most_65_commands(monkeypatch):
+    _, text, _ = run_program(monkeypatch, '--help')
+    listed = {*re.findall(r'(?m)^  ([a-z][a-z -]*?)  ', text)}
+    assert len(listed) == len(COMMANDS) <= 65
+
+
 @pytest.mark.parametrize('argument', ['--help', 'help'])
 def test_the_help_begins_with_ten_everyday_commands(monkeypatch, argument):
     exit_code, text, _ = run_program(monkeypatch, argument)
