@@ -340,7 +340,7 @@ def _select_with_metadata(directory):
 
 
 class BackupRestore(_BackupCommand):
-    """Restore this node, single images or metadata from a backup.
+    """Restore this node, images or metadata from a backup.
 
     With --image, the command recovers images under new IDs while the services
     are running, also if the images were deleted. The backup may be that of any
