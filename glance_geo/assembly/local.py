@@ -5,6 +5,7 @@ node.
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING
 
 from oslo_config import cfg
@@ -16,6 +17,7 @@ from glance_geo.store.stall_limit import StallLimit
 if TYPE_CHECKING:
     from glance_geo.replication.rpc.local_client import LocalAgent
 
+LOG = logging.getLogger(__name__)
 
 _local_agents: dict[str, LocalAgent] = {}
 _stall_limits: dict[str, StallLimit] = {}
@@ -37,6 +39,17 @@ def local_agent(conf: cfg.ConfigOpts) -> LocalAgent:
             catch_up_timeout=group.unknown_image_timeout,
         )
     return _local_agents[path]
+
+
+def reachable_nodes(conf: cfg.ConfigOpts) -> frozenset[str]:
+    """Return the names of the nodes that respond to a probe by this node's
+    agent. Empty, with a warning, if the agent itself does not respond.
+    """
+    try:
+        return local_agent(conf).reachable_nodes()
+    except errors.GeoError as error:
+        LOG.warning('No replica can be confirmed without the agent: %s', error)
+        return frozenset()
 
 
 def stall_limit(conf: cfg.ConfigOpts) -> StallLimit:

@@ -210,6 +210,7 @@ class BackupCreate(_BackupCommand):
             ProgressBars(in_bytes=True),
             image_data.site_records(conf) if records is None else None,
             parsed_args.retention_days,
+            reachable=local.reachable_nodes(conf),
         )
 
 
@@ -256,8 +257,8 @@ def _format_warnings(result):
     if result.only_here:
         images = format_count(len(result.only_here), 'image')
         yield (
-            f'This backup has no image data, and no other site reports a '
-            f'complete replica of {images} '
+            f'This backup has no image data, and no other reachable site has '
+            f'a complete replica of {images} '
             f'({format_names(result.only_here)}). Use --data packs to protect '
             f'that data.'
         )

@@ -338,6 +338,8 @@ class ImageList(output.Lister):
     have a complete replica. Missing At names the sites where the placement
     policy requires a replica that is not complete yet. An image is at risk if
     it has fewer than two replicas, or fewer than its geo_replicas property.
+    Replicas at nodes that do not respond, and at draining sites, do not count.
+    If the local agent does not respond, At Risk can be unknown ("-").
     """
 
     examples = ('image list', 'image list --missing --site rennes')
@@ -387,7 +389,10 @@ class ImageList(output.Lister):
             else None,
         )
         summaries = operations.list_summaries(
-            metadata.records(conf), local.known_sites(conf), selection
+            metadata.records(conf),
+            local.known_sites(conf),
+            selection,
+            local.reachable_nodes(conf),
         )
         return _IMAGE_COLUMNS, [
             (

@@ -32,7 +32,8 @@ class NodeRemove(confirmation.DestructiveCommand):
 
     Use this command for a node that will not return. Its replicas are treated
     as lost. If the node may have the only replica of any image, the command
-    lists those images and fails unless you give --force.
+    lists those images and fails unless you give --force. Replicas at nodes
+    that do not respond, and at other sites that are draining, do not count.
     """
 
     examples = ('node remove paris/b',)
@@ -65,6 +66,7 @@ class NodeRemove(confirmation.DestructiveCommand):
             local.local_agent(conf),
             parsed_args.node,
             parsed_args.force,
+            local.reachable_nodes(conf),
         )
         return ('Node', 'State', 'Lost Images'), (
             parsed_args.node,

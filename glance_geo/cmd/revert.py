@@ -97,6 +97,7 @@ class SiteRevert(output.Lister):
             parsed_args.since,
             parsed_args.keep_site,
             LiveDataFinder(local.local_agent(conf)),
+            local.reachable_nodes(conf),
         )
         report = operation.preview(ProgressBars())
         summary = 'This was a dry run. Nothing was changed.'

@@ -76,9 +76,10 @@ class SiteRetire(confirmation.DestructiveCommand):
     retirement.
 
     If the site has the only replica of any image, the command lists those
-    images and fails unless you give --force. For a site that is still running,
-    use "glance-geo site leave" at that site instead. To let a retired site
-    return, use "glance-geo site admit".
+    images and fails unless you give --force. Replicas at nodes that do not
+    respond, and at draining sites, do not count. For a site that is still
+    running, use "glance-geo site leave" at that site instead. To let a retired
+    site return, use "glance-geo site admit".
     """
 
     examples = ('site retire lyon',)
@@ -111,6 +112,7 @@ class SiteRetire(confirmation.DestructiveCommand):
         local_site = conf[options.GROUP].site_name
         lost_replicas, adopted_sites = sites.retire(
             records,
+            local.reachable_nodes(conf),
             site,
             local_site,
             None if parsed_args.force else lambda: agent.peer(conf, site),
@@ -135,8 +137,8 @@ def _format_lost_replicas(site, replicas):
         name = cells.Cell(replica.name).human_readable()
         size = cells.Cell(replica.size, cells.size).human_readable()
         yield (
-            f'Site {site} had the only replica of image {replica.image} '
-            f'({name}, {size}).'
+            f'Site {site} had the only reachable replica of image '
+            f'{replica.image} ({name}, {size}).'
         )
 
 

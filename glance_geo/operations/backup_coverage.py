@@ -8,7 +8,7 @@ garbage-collecting it.
 
 import contextlib
 import dataclasses
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence, Set
 from pathlib import Path
 from typing import NamedTuple
 
@@ -19,8 +19,8 @@ from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.progress import ProgressReporter
 from glance_geo.core.interfaces.records import RecordReader
-from glance_geo.core.replicas import lookup
-from glance_geo.replication.cluster import membership
+from glance_geo.core.replicas import lookup, safety
+from glance_geo.replication.cluster import membership, retirement
 from glance_geo.store.chunks import pack_backup
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.inventory import PackInventory
@@ -65,7 +65,10 @@ class BackupCoverage:
 
 
 def list_requirements(
-    records: RecordReader | None, store: ChunkStore, node: str
+    records: RecordReader | None,
+    store: ChunkStore,
+    node: str,
+    reachable: Set[str] | None = None,
 ) -> list[BackupRequirement]:
     """Return what a node's backup must contain for each image.
 
@@ -74,6 +77,7 @@ def list_requirements(
 
     :param records: None if the site's metadata cannot be read from this node
     :param node: cluster-wide name of this node
+    :param reachable: as for ``retirement.lasting_nodes``
     """
     uploads = {
         (ref.image, ref.manifest)
@@ -87,8 +91,9 @@ def list_requirements(
         manifest,
         is_reported,
         is_elsewhere,
+        is_confirmed,
         is_spread,
-    ) in _list_active_replicas(records, node):
+    ) in _list_active_replicas(records, node, reachable):
         keys = {(name, manifest) for name in image_info.names}
         listed |= keys
         is_stored = not stored.isdisjoint(keys)
@@ -100,7 +105,7 @@ def list_requirements(
                 is_expected=not uploads.isdisjoint(keys)
                 or (is_stored and is_reported and not is_spread),
                 # An eviction drops the reference, unless it keeps a shard.
-                is_protected=not is_elsewhere or (is_stored and not is_spread),
+                is_protected=not is_confirmed or (is_stored and not is_spread),
                 is_elsewhere=is_elsewhere,
             )
         )
@@ -120,29 +125,31 @@ def list_requirements(
 
 
 class _Replicas(NamedTuple):
-    """The reported replicas of one manifest of an active image."""
+    """The reported replicas of one manifest of an active image.
+
+    :ivar is_confirmed: like ``is_elsewhere``, but only reachable nodes count
+    """
 
     image_info: ImageInfo
     manifest: bytes
     is_complete_here: bool
     is_elsewhere: bool
+    is_confirmed: bool
     is_spread: bool
 
 
 def _list_active_replicas(
-    records: RecordReader | None, node: str
+    records: RecordReader | None, node: str, reachable: Set[str] | None
 ) -> Iterator[_Replicas]:
     if records is None:
         return
-    nodes = membership.nodes_at(
-        site for site in records.list('site') if not membership.retired(site)
-    )
+    sites = [s for s in records.list('site') if not membership.retired(s)]
+    nodes = {node, *membership.nodes_at(sites)}
+    lasting = {node, *retirement.lasting_nodes(sites, reachable)}
     for image_info in map(read_image_info, records.list_complete('image')):
         if not image_info.ready or not image_info.manifests:
             continue
-        stored_reports = list(
-            lookup.read_reports(records, image_info, {node, *nodes})
-        )
+        stored_reports = list(lookup.read_reports(records, image_info, nodes))
         is_spread = Placement(records, image_info).spread is not None
         for manifest in image_info.manifests:
             reports = [
@@ -150,13 +157,15 @@ def _list_active_replicas(
                 for entry in stored_reports
                 if entry.report.manifest == manifest.hex()
             ]
-            complete = {entry.node for entry in reports if entry.is_complete}
+            replicas = lookup.replicas_of(records, image_info, reports)
+            # The node's own shard counts, because this backup contains it.
+            own = replicas.complete & {node}
             yield _Replicas(
                 image_info,
                 manifest,
-                node in complete,
-                bool(complete - {node})
-                or lookup.has_enough_shards(records, image_info, reports),
+                bool(own),
+                bool(safety.find_sources(replicas, nodes - own).nodes),
+                bool(safety.find_sources(replicas, lasting - own).nodes),
                 is_spread,
             )
 

@@ -107,6 +107,7 @@ def create(
     catalogue: RecordReader | None = None,
     retention_days: int | None = None,
     clock: Callable[[], float] = time.time,
+    reachable: frozenset[str] | None = None,
 ) -> BackupResult:
     """Back up a node's metadata and image data to a directory.
 
@@ -122,6 +123,7 @@ def create(
     :param retention_days: how long to keep deleted images; None for the period
         of the previous backup, or the default
     :param clock: returns this node's time in seconds since 1970
+    :param reachable: as for ``retirement.lasting_nodes``
     :raises ConfigurationInvalid: the directory contains unrelated files,
         another node's backup, or a backup of data that this node has lost
     :raises MigrationIncomplete: a record cannot be read; the previous backup
@@ -155,7 +157,7 @@ def create(
         saved, coverage = None, BackupCoverage((), frozenset(), ())
         if store is not None:
             requirements = backup_coverage.list_requirements(
-                image_records, store, node
+                image_records, store, node, reachable
             )
             active |= {
                 requirement.image
@@ -185,7 +187,9 @@ def create(
             if store is not None or records is None
             else [
                 copy.image
-                for copy in retirement.find_sole_replicas(records, site, True)
+                for copy in retirement.find_sole_replicas(
+                    records, site, reachable, True
+                )
                 if not copy.is_trashed
             ]
         ),

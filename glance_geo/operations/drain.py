@@ -136,7 +136,8 @@ def leave(
         status = drain(agent, progress, True, report)
     except errors.GeoError:
         since = membership.retired(records.get('site', site))
-        if since is None or retirement.find_sole_replicas(records, site):
+        # Other sites reject the probes of a retired site.
+        if since is None or retirement.find_sole_replicas(records, site, None):
             raise
         nothing_left = DrainStatus(0, 0, 0, 0, None, None, None, {}, {}, True)
         return nothing_left, since['by']

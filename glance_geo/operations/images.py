@@ -13,9 +13,9 @@ from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
-from glance_geo.core.records import codec
+from glance_geo.core.records import codec, replica_index
 from glance_geo.core.records.record import Record
-from glance_geo.core.replicas import lookup
+from glance_geo.core.replicas import lookup, safety
 from glance_geo.core.replicas.model import (
     PULL_STATES,
     Replica,
@@ -23,7 +23,7 @@ from glance_geo.core.replicas.model import (
     decode_reports,
 )
 from glance_geo.core.replicas.progress import Progress
-from glance_geo.replication.cluster import membership
+from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.replica_status import ReplicaStatus
 from glance_geo.replication.rpc import local_messages
@@ -38,8 +38,8 @@ class ImageSummary:
     :ivar complete_at: sites that have a complete replica
     :ivar missing_at: sites that require a replica and do not have one
     :ivar policy: placement policy
-    :ivar at_risk: the image has fewer than two replicas, or fewer than its
-        ``geo_replicas`` property requires
+    :ivar at_risk: the image has fewer than two reachable replicas, or fewer
+        than its ``geo_replicas`` property requires; None if that is unknown
     """
 
     id: str
@@ -49,7 +49,7 @@ class ImageSummary:
     policy: str
     complete_at: tuple[str, ...]
     missing_at: tuple[str, ...]
-    at_risk: bool
+    at_risk: bool | None
 
 
 def find(records: RecordReader, id_or_name: str, site: str) -> Record:
@@ -245,7 +245,7 @@ class ImageFilter:
     :ivar site: only images that are complete at this site; with ``missing``,
         only images that are missing there
     :ivar policy: only images with this placement policy
-    :ivar at_risk: only images with too few replicas
+    :ivar at_risk: only images that may have too few replicas
     :ivar ids: only images with one of these IDs
     """
 
@@ -262,7 +262,7 @@ class ImageFilter:
             (bool(sites) or not self.missing)
             and self.site in (None, *sites)
             and self.policy in (None, image.policy)
-            and (image.at_risk or not self.at_risk)
+            and (image.at_risk is not False or not self.at_risk)
             and (self.ids is None or image.id in self.ids)
         )
 
@@ -273,18 +273,32 @@ class _ImageSummarizer:
     The list of member sites is read once, when the object is created.
 
     :param configured_sites: sites that count as members even without a record
+    :param reachable: the nodes that respond; empty if that is unknown
     :ivar sites: member site -> its nodes
     """
 
-    def __init__(self, records: RecordReader, configured_sites: Iterable[str]):
+    def __init__(
+        self,
+        records: RecordReader,
+        configured_sites: Iterable[str],
+        reachable: Set[str],
+    ):
         self._records = records
         self.sites = replica_status.members(records, configured_sites)
         self._site_records = list(records.list('site'))
         self._retired = membership.retired_sites(self._site_records)
+        self._is_probed = bool(reachable)
+        self._lasting = retirement.lasting_nodes(
+            self._site_records, reachable or None
+        )
 
     def summarize_all(self) -> Iterator[ImageSummary]:
         """Yield the replication summary of every image that has data."""
-        complete_at = replica_status.complete_at(self._records)
+        records = self._records
+        images = [
+            *filter(_has_data, map(read_image_info, records.list('image')))
+        ]
+        reported = lookup.ReplicaMap(records, images, records.list('holding'))
         # Few images have prefetch requests, so one listing saves a read per
         # image.
         prefetched = {
@@ -292,47 +306,29 @@ class _ImageSummarizer:
             for record in self._records.list('placement')
             if decisions.prefetch_requests(record)
         }
-        for image_info in map(read_image_info, self._records.list('image')):
-            if _has_data(image_info):
-                sites = (
-                    complete_at.get(image_info.image, frozenset[str]())
-                    - self._retired
-                )
-                yield self._summary(
-                    image_info, sites, image_info.image in prefetched
-                )
-
-    def _find_healthy_sites(self, image_info: ImageInfo) -> set[str]:
-        nodes = [
-            node for site_nodes in self.sites.values() for node in site_nodes
-        ]
-        reports, _ = lookup.read_available_reports(
-            self._records, image_info, nodes
-        )
-        return {
-            stored.report.site
-            for stored in reports
-            if stored.report.is_healthy
-        }
+        for image_info in images:
+            yield self._summary(
+                reported.replicas_of(image_info, is_advisory=True),
+                image_info.image in prefetched,
+            )
 
     def _summary(
-        self, image_info: ImageInfo, sites: Set[str], is_prefetched: bool
+        self, replicas: safety.ImageReplicas, is_prefetched: bool
     ) -> ImageSummary:
+        image_info = replicas.image_info
+        sites = set(map(replica_index.site_of, replicas.complete))
         complete_at = {
             *sites,
             *(location.site for location in image_info.site_local),
         } - self._retired
-        count, name = len(complete_at), image_info.properties.get('geo_policy')
-        placement = decisions.Placement(
-            self._records, image_info, is_prefetched, is_advisory=True
-        )
-        if name == policy.SPREAD and (spread := placement.spread):
-            healthy = self._find_healthy_sites(image_info)
-            count = max(
-                count, spread.chunk_replicas - len({*spread.sites} - healthy)
+        if replicas.shard_sets:
+            placement = decisions.Placement(
+                self._records, image_info, is_prefetched, is_advisory=True
             )
-            sites = sites | {
-                site for site in healthy if placement.at(site).shard
+            sites |= {
+                report.site
+                for report in replicas.partial
+                if report.shard_layout and placement.at(report.site).shard
             }
         return ImageSummary(
             image_info.image,
@@ -341,15 +337,21 @@ class _ImageSummarizer:
             decisions.current_home(image_info.home, self._site_records)
             if image_info.home in self._retired
             else image_info.home,
-            name or policy.DEFAULT_POLICY,
+            image_info.properties.get('geo_policy') or policy.DEFAULT_POLICY,
             tuple(sorted(complete_at)),
             tuple(
                 replica_status.missing_at(
                     self._records, image_info, sites, self.sites, is_prefetched
                 )
             ),
-            image_info.ready and count < _min_safe_replicas(image_info),
+            image_info.ready and self._is_at_risk(replicas),
         )
+
+    def _is_at_risk(self, replicas: safety.ImageReplicas) -> bool | None:
+        copies = safety.find_sources(replicas, self._lasting).copies
+        if copies < _min_safe_replicas(replicas.image_info):
+            return True
+        return False if self._is_probed else None
 
 
 def _has_data(image_info: ImageInfo) -> bool:
@@ -384,15 +386,17 @@ def list_summaries(
     records: RecordReader,
     configured_sites: Iterable[str],
     image_filter: ImageFilter = _ALL,
+    reachable: Set[str] = frozenset(),
 ) -> Iterator[ImageSummary]:
     """Return the replication summaries of the images that match a filter.
 
     Deleted images and images without data are omitted.
 
     :param configured_sites: sites that count as members even without a record
+    :param reachable: the nodes that respond; empty if that is unknown
     :raises ConfigurationInvalid: the filter names a site that is not a member
     """
-    summarizer = _ImageSummarizer(records, configured_sites)
+    summarizer = _ImageSummarizer(records, configured_sites, reachable)
     if (
         image_filter.site is not None
         and image_filter.site not in summarizer.sites

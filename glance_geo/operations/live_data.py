@@ -48,8 +48,14 @@ class LiveDataFinder:
         confirmed = [
             s for s in sites if s.id in self._confirmed[image_info.image]
         ]
-        sources = find_data(records, image_info, confirmed).sources
-        return reported._replace(sources=sources)
+        found = find_data(records, image_info, confirmed)
+        # A site-local store has no report that its site could confirm.
+        stores = {location.site for location in image_info.site_local}
+        return reported._replace(
+            sources=found.sources,
+            is_readable=found.is_readable
+            or any(site.id in stores for site in sites),
+        )
 
     def _ask(
         self, image: str, sites: Collection[str], has_pins: bool

@@ -9,14 +9,12 @@ from collections.abc import Sequence
 from typing import Any
 
 from glance_geo.core import errors
-from glance_geo.core.images.image_info import read_stored_image
 from glance_geo.core.interfaces.agent import AgentCalls
-from glance_geo.core.replicas.lookup import is_complete, read_reports
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.db.records import node_registry
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import agents, store_identity
-from glance_geo.replication.cluster import membership, retirement
+from glance_geo.replication.cluster import retirement
 from glance_geo.replication.cluster.retirement import SoleReplica
 
 # The agent notices a removal at its next heartbeat, within 10 seconds. This
@@ -50,7 +48,11 @@ def list_nodes(agent: AgentCalls) -> list[NodeStatus]:
 
 
 def remove(
-    records: RecordStore, agent: AgentCalls, node: str, force: bool
+    records: RecordStore,
+    agent: AgentCalls,
+    node: str,
+    force: bool,
+    reachable: frozenset[str],
 ) -> Sequence[SoleReplica]:
     """Permanently remove a stopped node from this site.
 
@@ -58,13 +60,14 @@ def remove(
 
     :param force: proceed even if the node may have the only replica of an
         image
+    :param reachable: the nodes that have responded to a probe
     :returns: the images whose only replica may have been on the node
     :raises PeerRefused: the node is unknown or running, or it may have the
         only replica of an image and ``force`` is false
     """
     lost: Sequence[SoleReplica] = []
     if not node_registry.is_removed(records.local_state, node):
-        lost = _check_removal(records, agent, node, force)
+        lost = _check_removal(records, agent, node, force, reachable)
     node_registry.remove_node(records.local_state, node)
     store_identity.forget(records.local_state, node)
     records.update(
@@ -81,7 +84,11 @@ def remove(
 
 
 def _check_removal(
-    records: RecordStore, agent: AgentCalls, node: str, force: bool
+    records: RecordStore,
+    agent: AgentCalls,
+    node: str,
+    force: bool,
+    reachable: frozenset[str],
 ) -> Sequence[SoleReplica]:
     """Check that a node may be removed, and return the images at risk."""
     nodes = {status.node: status for status in list_nodes(agent)}
@@ -94,7 +101,7 @@ def _check_removal(
             f'cannot remove node {node} while it is running: stop its agent '
             'first'
         )
-    lost = _find_sole_replicas(records, node, force)
+    lost = retirement.find_sole_replicas(records, node, reachable, force)
     if lost and not force:
         raise errors.PeerRefused(
             f'node {node} may have the only replica of some '
@@ -117,41 +124,3 @@ def _remove_from_record(present: Any, node: str) -> dict[str, Any] | None:
     }
     updated = dataclasses.replace(site_info, nodes=remaining)
     return {'site': updated.to_document()}
-
-
-def _find_sole_replicas(
-    records: RecordStore, node: str, skip_unreadable: bool
-) -> list[SoleReplica]:
-    """Return the images whose only replica may be on a node.
-
-    A missing report proves nothing: glance-api accepts uploads while the
-    node's agent is down. Therefore any image of this home site may be on the
-    node, unless another node reports a complete replica.
-
-    :raises RecordCorrupt, RecordTooNew: an image's record cannot be read
-    """
-    read = retirement.record_lister(records, skip_unreadable)
-    nodes = membership.nodes_at(
-        site for site in read('site') if not membership.retired(site)
-    )
-    at_risk = []
-    for record in read('image'):
-        image_info = read_stored_image(records, record)
-        if not (image_info.ready or image_info.trashed) or not (
-            image_info.locations or image_info.files
-        ):
-            continue
-        reports = [
-            stored.report
-            for stored in read_reports(records, image_info, nodes)
-        ]
-        others = [report for report in reports if report.node != node]
-        may_be_there = image_info.home == records.site or any(
-            report.node == node and report.total_chunks for report in reports
-        )
-        if image_info.trashed:
-            # The data may have been purged early.
-            may_be_there = is_complete(records, image_info, reports)
-        if may_be_there and not is_complete(records, image_info, others):
-            at_risk.append(SoleReplica.of(image_info))
-    return sorted(at_risk, key=lambda copy: copy.image)

@@ -33,8 +33,8 @@ from glance_geo.core.replicas.model import (
     ReplicaState,
     decode_reports,
 )
+from glance_geo.core.replicas.safety import are_shards_moving
 from glance_geo.operations.prefetch import list_requests
-from glance_geo.replication.placement.availability import has_all_data
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.rpc import local_messages
 from glance_geo.replication.rpc.messages import Empty
@@ -199,7 +199,8 @@ def mark_lost(
             for image in {row.image for row in statuses} & set(unavailable)
             if (info := _get_image_info(records, image))
             and (reports := _read_reports(records, info)) is not None
-            and not has_all_data(records, info, reports)
+            and not lookup.is_complete(records, info, reports)
+            and not are_shards_moving(info, reports)
         }
     return [
         dataclasses.replace(

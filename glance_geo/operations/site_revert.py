@@ -2,7 +2,7 @@
 """Retires a compromised edge site, and reverts its changes."""
 
 import dataclasses
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.progress import (
@@ -39,6 +39,7 @@ class SiteRevert:
         microseconds since 1970
     :param keeps_site: do not retire the site
     :param find: finds the data of an image that returns from the trash
+    :param reachable: as for ``retirement.lasting_nodes``
     :raises ConfigurationInvalid: this site cannot revert that site
     """
 
@@ -49,6 +50,7 @@ class SiteRevert:
         since_us: int,
         keeps_site: bool = False,
         find: DataFinder = find_data,
+        reachable: Set[str] | None = None,
     ):
         if problem := _find_problem(records, site, since_us):
             raise errors.ConfigurationInvalid(
@@ -58,6 +60,7 @@ class SiteRevert:
         self._site = site
         self._since_us = since_us
         self._keeps_site = keeps_site
+        self._reachable = reachable
         self._recovery = Recovery(
             records, records.site, () if keeps_site else [site], find
         )
@@ -103,7 +106,10 @@ class SiteRevert:
             ()
             if self._keeps_site
             else retirement.find_sole_replicas(
-                self._records, self._site, skip_unreadable=True
+                self._records,
+                self._site,
+                self._reachable,
+                skip_unreadable=True,
             ),
             earliest if self._since_us < earliest else None,
         )

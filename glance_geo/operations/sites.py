@@ -119,6 +119,7 @@ def _make_status(
 
 def retire(
     records: SiteRecords,
+    reachable: frozenset[str],
     site: str,
     local_site: str,
     peer: Callable[[], PeerClient] | None,
@@ -130,6 +131,7 @@ def retire(
     were trusted only because the removed site had admitted them stay trusted:
     ``local_site`` vouches for them instead.
 
+    :param reachable: the nodes that have responded to a probe
     :param local_site: name of the site that performs the removal
     :param peer: connects to the site to check for unreplicated writes; None to
         force the removal and accept the loss of data that only the site has
@@ -154,12 +156,12 @@ def retire(
                 f'{error}. The site may have writes that no other site has: '
                 'restore its link, or use --force to accept their loss'
                 + retirement.describe_sole_replicas(
-                    retirement.find_sole_replicas(records, site)
+                    retirement.find_sole_replicas(records, site, reachable)
                 )
             ) from error
     taken_over = trust.take_over(records, local_site, site, configured)
     lost = retirement.retire(
-        records, site, local_site, peer is None, site_vector
+        records, site, local_site, peer is None, site_vector, reachable
     )
     return lost, taken_over
 

@@ -229,7 +229,11 @@ class Agent:
                         caller.site, request
                     )
                 ),
-                messages.LEAVE.bind(sync.leaves),
+                messages.LEAVE.bind(
+                    functools.partial(
+                        sync.leaves, storage.availability.reachable_nodes
+                    )
+                ),
                 messages.PROGRESS.bind(
                     lambda caller, request: (
                         storage.cluster_progress.handle_request(
@@ -291,6 +295,9 @@ class Agent:
                 routes.STATUS.bind(lambda request: self.status()),
                 routes.UNAVAILABLE.bind(
                     lambda request: storage.availability.unavailable()
+                ),
+                routes.REACHABLE.bind(
+                    lambda request: [*storage.availability.reachable_nodes()]
                 ),
                 routes.SITE_VIEWS.bind(storage.availability.site_views),
                 routes.LINKS.bind(self.sync_service.links),

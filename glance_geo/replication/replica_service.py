@@ -160,6 +160,7 @@ class ReplicaService:
             DrainLeases(LeaseClient(runtime, site), site),
             sync,
             contacts.publisher,
+            self.availability.reachable_nodes,
         )
 
     def start(self) -> None:

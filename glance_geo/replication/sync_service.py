@@ -5,6 +5,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from glance_geo.core.interfaces.nodes import SiteNodes
 from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.records import validation
 from glance_geo.core.records.record import Context
 from glance_geo.core.topology import Address, NodeName
 from glance_geo.replication.cluster import (
@@ -289,9 +290,15 @@ class MetadataSyncService:
         if self.discovery is not None and address is not None:
             self.discovery.called(site, address)
 
-    def leaves(self, caller: Certificate, request: LeaveRequest) -> Empty:
+    def leaves(
+        self,
+        probe: Callable[[], frozenset[str]],
+        caller: Certificate,
+        request: LeaveRequest,
+    ) -> Empty:
         """Handle a site's request to be retired.
 
+        :param probe: returns the names of the reachable nodes
         :raises PeerRefused: writes or image data exist only at that site, or
             this site is an edge site
         """
@@ -299,7 +306,10 @@ class MetadataSyncService:
         site, named = caller.site, self.contacts.admission.named
         records = self.record_cache.uncached
         trust.take_over(records, self.contacts.site, site, named)
-        retirement.release(records, site, self.contacts.site, request.vector)
+        vector = validation.parse_vector(request.vector)
+        retirement.retire(
+            records, site, self.contacts.site, False, vector, probe()
+        )
         self.written()
         return Empty()
 

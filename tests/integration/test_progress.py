@@ -183,7 +183,12 @@ def test_p9_compacted_reports_are_shown_like_single_ones(cloud):
     )
     assert output() == before
     # Rennes' compacted report shows that the image is not only at paris.
-    assert retirement.find_sole_replicas(nantes.records, 'paris') == []
+    assert (
+        retirement.find_sole_replicas(
+            nantes.records, 'paris', {'rennes/rennes'}
+        )
+        == []
+    )
 
 
 def test_p9_all_sites_show_a_failed_pull_identically(cloud, failed):

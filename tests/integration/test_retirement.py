@@ -64,7 +64,9 @@ def test_p8_sole_replicas_are_found_in_every_kind_of_store(
             lambda _, report=report: {'holding': report},
         )
     sites.meet()
-    lost = retirement.find_sole_replicas(sites['paris'], 'nantes')
+    lost = retirement.find_sole_replicas(
+        sites['paris'], 'nantes', {'paris/paris'}
+    )
     assert [(r.image, r.name, r.size) for r in lost] == [
         (ID, 'x', 5)
     ] * is_lost

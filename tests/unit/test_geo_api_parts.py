@@ -8,6 +8,7 @@ import webob
 from geolab import uploads
 
 from glance_geo.core import errors
+from glance_geo.core.placement import shards
 from glance_geo.core.records import deletion_markers, vectors
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
@@ -92,14 +93,20 @@ def test_p9_shards_count_as_replicas_of_a_spread_image():
     decision = {'sites': ['a', 'b', 'c'], 'why': 'spread', 'each': 2}
     records.update('placement', IMAGE, lambda _: {'decision': decision})
 
+    layout = shards.layout_id(decision['sites'], 2)
+    for site in 'abc':
+        records.update('site', site, lambda _, s=site: {'site': {'name': s}})
+
     def with_share_at(site):
         node = f'{site}/{site}'
-        report = {'image': IMAGE, 'site': site, 'node': node, 'kept': 'x'}
+        report = {'image': IMAGE, 'site': site, 'node': node, 'kept': layout}
         report |= {'manifest': '00' * 32, 'here': 2, 'total': 3, 'stored': 6}
         records.update(
             'holding', f'{IMAGE}.{node}', lambda _: {'holding': report}
         )
-        (result,) = images.list_summaries(records, 'abc')
+        (result,) = images.list_summaries(
+            records, 'abc', reachable={'a/a', 'b/b', 'c/c'}
+        )
         return result.missing_at, result.at_risk
 
     assert with_share_at('a') == (('b', 'c'), True)

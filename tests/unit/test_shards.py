@@ -163,22 +163,22 @@ def test_p8_spread_image_survives_a_site_loss_if_others_have_all_shards():
 
     now, before = layout_id(orders.AFTER, 1), layout_id(TWO, 1)
     paris = make_report('paris', now)
-    assert lookup.has_enough_shards(
+    assert lookup.is_complete(
         records, image_info, [paris, make_report('nantes', now)]
     )
-    assert lookup.has_enough_shards(
+    assert lookup.is_complete(
         records, image_info, [paris, make_report('nantes', None, 3)]
     )
-    assert not lookup.has_enough_shards(
+    assert not lookup.is_complete(
         records, image_info, [paris, make_report('nantes', before)]
     )
-    assert not lookup.has_enough_shards(records, image_info, [paris])
+    assert not lookup.is_complete(records, image_info, [paris])
     # With two replicas of each chunk, one site may be unavailable.
     (records,) = orders.decided(2, orders.SITES)
     now = layout_id(orders.SITES, 2)
     reports = [make_report('paris', now), make_report('nantes', now)]
-    assert lookup.has_enough_shards(records, image_info, reports)
-    assert not lookup.has_enough_shards(records, image_info, reports[:1])
+    assert lookup.is_complete(records, image_info, reports)
+    assert not lookup.is_complete(records, image_info, reports[:1])
 
 
 def test_prefetch_at_a_shard_site_fetches_the_whole_image():

@@ -10,13 +10,19 @@ in a replica index page that covers many images (see
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import (
+    Collection,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+    Set,
+)
 from typing import NamedTuple
 
 from glance_geo.core.decisions import Placement
 from glance_geo.core.images.image_info import ImageInfo, report_id
 from glance_geo.core.interfaces.records import RecordReader
-from glance_geo.core.placement import shards
 from glance_geo.core.records import clock, replica_index
 from glance_geo.core.records.record import Record, Unreadable
 from glance_geo.core.records.replica_index import (
@@ -25,6 +31,7 @@ from glance_geo.core.records.replica_index import (
     IndexPage,
 )
 from glance_geo.core.replicas.model import Replica
+from glance_geo.core.replicas.safety import ImageReplicas, find_sources
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.core.topology import NodeName, node_name
 
@@ -105,56 +112,58 @@ def _reports(
             yield from _reports_in_page(image_info, page)
 
 
-def has_enough_shards(
-    records: RecordReader, image_info: ImageInfo, reports: Iterable[Replica]
-) -> bool:
-    """Return True if an image's partial replicas add up to the whole image.
+def replicas_of(
+    records: RecordReader,
+    image_info: ImageInfo,
+    reports: Sequence[Replica],
+    complete: Set[str] = frozenset(),
+    is_advisory: bool = False,
+) -> ImageReplicas:
+    """Collect what ``safety.find_sources`` needs to know about an image.
 
-    Under the ``spread`` placement policy, each selected site stores a subset
-    of the chunks, called its shard. No chunk is missing if the number of sites
-    that lack their shard is less than the number of sites that store each
-    chunk. Returns False for an image with another policy.
-
-    :param reports: the nodes' reports about their replicas of the image
+    :param complete: further nodes that have a complete replica
+    :param is_advisory: as for ``Placement``
     """
-    selection = Placement(records, image_info, include_prefetch=False).spread
-    if selection is None or not image_info.manifests:
-        return False
-    # Shards that were reported for another replica set do not count.
-    name, reports = (
-        shards.layout_id(selection.sites, selection.chunk_replicas),
-        list(reports),
+    names = {report.image for report in reports if report.shard_layout}
+    shard_sets = (
+        Placement(
+            records,
+            dataclasses.replace(image_info, image=name),
+            is_advisory=is_advisory,
+        ).spread
+        for name in names
     )
-    return all(
-        len(
-            {*selection.sites}
-            - {
-                report.site
-                for report in reports
-                if report.manifest == manifest.hex()
-                and (report.is_complete or report.shard_layout == name)
-            }
-        )
-        < selection.chunk_replicas
-        for manifest in image_info.manifests
+    return ImageReplicas(
+        image_info,
+        complete | {report.node for report in reports if report.is_complete},
+        [r for r in reports if r.total_chunks and not r.is_complete],
+        [*filter(None, shard_sets)],
     )
 
 
 def is_complete(
-    records: RecordReader, image_info: ImageInfo, reports: Iterable[Replica]
+    records: RecordReader, image_info: ImageInfo, reports: Sequence[Replica]
 ) -> bool:
-    """Return True if all of an image's data exists in the cluster.
-
-    Either one node has a complete replica, or the image's chunks are
-    distributed across sites (the ``spread`` policy) and enough of those sites
-    have their share.
-
-    :param reports: the nodes' reports about their replicas of the image
+    """Return True if some reports add up to a whole image, whether or not
+    their nodes are reachable.
     """
-    reports = list(reports)
-    return any(report.is_complete for report in reports) or has_enough_shards(
-        records, image_info, reports
-    )
+    replicas = replicas_of(records, image_info, reports)
+    return bool(find_sources(replicas, {r.node for r in reports}).nodes)
+
+
+def reports_under_any_name(
+    records: RecordReader, image_info: ImageInfo, nodes: Collection[str]
+) -> list[Replica]:
+    """Do the same as ``reports_at`` for all IDs of an image's data. An image
+    that has just taken over data has no reports of its own yet.
+    """
+    return [
+        report
+        for name in sorted(image_info.names)
+        for report in reports_at(
+            records, dataclasses.replace(image_info, image=name), nodes
+        )
+    ]
 
 
 def reports_at(
@@ -346,7 +355,7 @@ def read_report_and_page(
 
 
 class ReplicaMap:
-    """Maps many images to the sites that store them.
+    """Maps many images to the nodes that store them.
 
     The map is built from the reports that nodes publish about their replicas.
     To scale to hundreds of sites and 100,000 images, each image uses one bit
@@ -355,8 +364,6 @@ class ReplicaMap:
     :param images: the images to include
     :param report_records: all records that report replicas, both individual
         reports and the index pages that list many complete replicas of a node
-    :param counts: returns True if an individual report is to be included; by
-        default, reports about an image's current data are included
     """
 
     def __init__(
@@ -364,26 +371,19 @@ class ReplicaMap:
         records: RecordReader,
         images: Iterable[ImageInfo],
         report_records: Iterable[Record],
-        counts: Callable[[Replica], bool] | None = None,
     ):
-        images_by_id = {image_info.image: image_info for image_info in images}
-        self._counts = counts or (
-            lambda report: (
-                report.image in images_by_id
-                and report.describes(images_by_id[report.image])
-            )
-        )
+        self._images = {image_info.image: image_info for image_info in images}
         self._records = records
-        # Maps (site, reporting owner) to its bit position.
-        self._bit_positions: dict[tuple[str, str], int] = {}
+        # Maps each reporting owner to its bit position.
+        self._bit_positions: dict[str, int] = {}
         self._complete: dict[str, int] = {}
-        self._present: dict[str, int] = {}
-        self._sites_by_mask: dict[int, frozenset[str]] = {}
+        self._partial: dict[str, list[Replica]] = {}
+        self._nodes_by_mask: dict[int, frozenset[str]] = {}
         marks = {
             replica_index.fingerprint(
                 image_info.image, replica_index.data_id(*content)
             ): image
-            for image, image_info in images_by_id.items()
+            for image, image_info in self._images.items()
             for content in (*_chunks(image_info), *_files(image_info))
         }
         singles, paged = list[Record](), set[str]()
@@ -397,72 +397,55 @@ class ReplicaMap:
         for single in singles:
             self._add_single(single, paged)
 
-    def _bit(self, owner: str, site: str | None = None) -> int:
-        key = site or replica_index.site_of(owner), owner
-        return 1 << self._bit_positions.setdefault(
-            key, len(self._bit_positions)
-        )
-
     def _add_page(self, page: IndexPage, marks: Mapping[bytes, str]) -> None:
-        bit = self._bit(page.owner)
         for mark in page.fingerprints():
-            image = marks.get(mark)
-            if image is not None:
-                self._set(image, bit, True, True)
+            if (image := marks.get(mark)) is not None:
+                self._set(image, page.owner, True)
 
     def _add_single(self, single: Record, paged: Collection[str]) -> None:
         owner = replica_index.owner_of(single.id)
+        image = replica_index.image_of(single.id)
+        if image not in self._images:
+            return
         if owner in paged:
-            image = replica_index.image_of(single.id)
             uncompacted, _ = read_report_and_page(self._records, image, owner)
             if uncompacted is None:
                 return  # already compacted into a page
             # The individual report supersedes the page's entry.
-            self._set(image, self._bit(owner), False, False)
+            self._set(image, owner, False)
         report = Replica.from_record(single)
-        if report and report.total_chunks and self._counts(report):
-            self._set(
-                report.image,
-                self._bit(owner, report.site),
-                report.is_complete,
-                True,
-            )
+        if report and report.describes(self._images[image]):
+            if report.is_complete:
+                self._set(image, owner, True)
+            elif report.total_chunks:
+                self._partial.setdefault(image, []).append(report)
 
-    def _set(
-        self, image: str, bit: int, is_complete: bool, has_data: bool
-    ) -> None:
-        for masks, is_set in (
-            (self._complete, is_complete),
-            (self._present, has_data),
-        ):
-            masks[image] = masks.get(image, 0) & ~bit | (bit if is_set else 0)
+    def _set(self, image: str, owner: str, is_complete: bool) -> None:
+        positions, mask = self._bit_positions, self._complete.get(image, 0)
+        bit = 1 << positions.setdefault(owner, len(positions))
+        self._complete[image] = mask | bit if is_complete else mask & ~bit
 
-    def _sites(self, mask: int) -> frozenset[str]:
-        # Cached, because many images are stored at the same set of sites.
-        if mask not in self._sites_by_mask:
-            self._sites_by_mask[mask] = frozenset(
-                site
-                for (site, _), position in self._bit_positions.items()
+    def replicas_of(
+        self, image_info: ImageInfo, is_advisory: bool = False
+    ) -> ImageReplicas:
+        """Return the reported replicas of one of the images."""
+        mask = self._complete.get(image_info.image, 0)
+        # Cached, because many images are stored at the same set of nodes.
+        if mask not in self._nodes_by_mask:
+            self._nodes_by_mask[mask] = frozenset(
+                owner.removesuffix(IPFS_SUFFIX)
+                for owner, position in self._bit_positions.items()
                 if mask >> position & 1
             )
-        return self._sites_by_mask[mask]
+        return replicas_of(
+            self._records,
+            image_info,
+            self._partial.get(image_info.image, ()),
+            self._nodes_by_mask[mask],
+            is_advisory,
+        )
 
-    def complete_sites(self) -> dict[str, frozenset[str]]:
-        """Return the sites that have a complete replica, by image ID. Images
-        without any are omitted.
-        """
-        return {
-            image: self._sites(mask)
-            for image, mask in self._complete.items()
-            if mask
-        }
-
-    def complete_at(self, image: str) -> frozenset[str]:
+    def complete_at(self, image: str) -> set[str]:
         """Return the sites that have a complete replica of an image."""
-        return self._sites(self._complete.get(image, 0))
-
-    def present_at(self, image: str) -> frozenset[str]:
-        """Return the sites that have a complete or partial replica of an
-        image.
-        """
-        return self._sites(self._present.get(image, 0))
+        replicas = self.replicas_of(self._images[image], is_advisory=True)
+        return set(map(replica_index.site_of, replicas.complete))

@@ -34,7 +34,6 @@ from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.trashed_data import (
     DataFinder,
     find_data,
-    has_other_source,
     remaining_sites,
 )
 
@@ -300,7 +299,7 @@ class Recovery:
                 trashed_as=id,
                 is_restorable=bool(found.sources),
             )
-        if found.sources or has_other_source(image_info, sites):
+        if found.is_readable:
             return result
         # Without their assignment, shards look like any partial replicas.
         error = _UNPROVEN_DATA if found.has_enough_chunks else _NO_DATA

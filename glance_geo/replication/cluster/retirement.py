@@ -3,10 +3,11 @@
 there.
 """
 
+import collections
 import contextlib
 import dataclasses
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence, Set
 from typing import Any
 
 from glance_geo.core import decisions, errors
@@ -17,34 +18,22 @@ from glance_geo.core.images.image_info import (
     read_stored_image,
 )
 from glance_geo.core.interfaces.records import RecordReader, SiteRecords
-from glance_geo.core.records import (
-    image_fields,
-    replica_index,
-    validation,
-    vectors,
-)
+from glance_geo.core.records import image_fields, replica_index, vectors
 from glance_geo.core.records.record import REVOKED, Context, Record
 from glance_geo.core.records.resolution import (
     UPLOADING_STATUSES,
     resolved_values,
 )
-from glance_geo.core.replicas.lookup import (
-    ReplicaMap,
-    has_enough_shards,
-    live_reports,
-    read_reports,
-)
+from glance_geo.core.replicas import lookup, safety
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.topology import pruned_key
 from glance_geo.core.user_messages import describe_name, shorten
 from glance_geo.replication.cluster.membership import (
+    leaving,
     nodes_at,
+    nodes_of,
     retired,
     revocation_time,
-)
-from glance_geo.replication.cluster.trashed_data import (
-    find_data,
-    has_other_source,
 )
 
 LOG = logging.getLogger(__name__)
@@ -55,22 +44,17 @@ _NAMED = 20
 
 @dataclasses.dataclass(frozen=True, order=True)
 class SoleReplica:
-    """An image whose data is known to exist at only one site: its ID, name and
-    size in bytes.
+    """An image that may be lost with a site or node: its ID, name and size in
+    bytes.
     """
 
     image: str
     name: str | None
     size: int | None
-    is_trashed: bool = False
-
-    @classmethod
-    def of(cls, image: ImageInfo) -> 'SoleReplica':
-        """Describe an image."""
-        return cls(image.image, image.name, image.size, image.trashed)
+    is_trashed: bool
 
 
-def record_lister(
+def _record_lister(
     records: RecordReader, force: bool
 ) -> Callable[[str], Iterable[Record]]:
     """Return the function with which a removal lists the records of a kind.
@@ -93,113 +77,107 @@ def record_lister(
     return list_available if force else records.list_strict
 
 
+def lasting_nodes(
+    sites: Iterable[Record], reachable: Set[str] | None
+) -> set[str]:
+    """Return the nodes whose replicas make an image safe. A drained site does
+    not count, because it may be switched off at any time.
+
+    :param reachable: the nodes that have responded to a probe; None to trust
+        the replica reports of all nodes, which must not justify a removal
+    """
+    nodes = nodes_at(s for s in sites if not (retired(s) or leaving(s)))
+    return {node for node in nodes if reachable is None or node in reachable}
+
+
+class RemovalCheck:
+    """Finds the images that may be lost with a site or one of its nodes.
+
+    :param sites: the records of all sites
+    :param name: name of the site, or of the node
+    :param reachable: as for ``lasting_nodes``
+    """
+
+    def __init__(
+        self,
+        records: RecordReader,
+        sites: Sequence[Record],
+        name: str,
+        reachable: Set[str] | None,
+    ):
+        self._records = records
+        self._site = site = replica_index.site_of(name)
+        record = next((each for each in sites if each.id == site), None)
+        own: set[str] = {*nodes_of(record, site)}
+        self._leaving = own if name == site else {name}
+        self._remaining = collections.defaultdict[str, set[str]](set)
+        members = nodes_at(each for each in sites if not retired(each))
+        for node in {*members} - self._leaving:
+            self._remaining[replica_index.site_of(node)].add(node)
+        # The removal of a node does not change the standing of its site.
+        self._lasting = lasting_nodes(sites, reachable) | (
+            own & (reachable or set())
+        )
+
+    def may_lose(self, replicas: safety.ImageReplicas) -> bool:
+        """Return True if the removal may lose an image."""
+        records, info = self._records, replicas.image_info
+        if not (info.ready or info.trashed):
+            return False
+        placement = decisions.Placement(records, info)
+        holders = {
+            *map(replica_index.site_of, replicas.complete),
+            *(report.site for report in replicas.partial),
+            *(location.site for location in info.site_local),
+        } - decisions.deleting_edge_sites(records, info)
+        # A site that may not store the image can evict it at any time.
+        others = self._remaining[self._site].union(
+            *(self._remaining[s] for s in holders if not placement.denial(s))
+        )
+        return safety.depends_on(
+            replicas, self._leaving, others, self._lasting
+        ) and not (info.trashed and has_active_user(records, info))
+
+
 def find_sole_replicas(
-    records: RecordReader, site: str, skip_unreadable: bool = False
+    records: RecordReader,
+    name: str,
+    reachable: Set[str] | None,
+    skip_unreadable: bool = False,
 ) -> list[SoleReplica]:
-    """Return the images whose data would be lost by retiring a site.
+    """Return the images that may be lost with a site or node, sorted by ID.
 
-    These are images at that site for which no other member site has a complete
-    replica, and the other sites together have too few shards to cover all
-    chunks. Images with an HTTP location are never lost.
-
+    :param name: name of the site or node
+    :param reachable: as for ``lasting_nodes``
     :param skip_unreadable: ignore unreadable records instead of failing
     :raises PeerRefused: a record is unreadable, so the result is unknown
     :raises BackendUnavailable: the result could be incomplete
     """
+    read = _record_lister(records, skip_unreadable)
     try:
-        return _find_sole_replicas(
-            records, record_lister(records, skip_unreadable), site
+        sites = list(read('site'))
+        removal = RemovalCheck(records, sites, name, reachable)
+        images = [read_stored_image(records, each) for each in read('image')]
+        reported = lookup.ReplicaMap(records, images, read('holding'))
+
+        def replicas_of(info: ImageInfo) -> safety.ImageReplicas:
+            if not info.trashed:
+                return reported.replicas_of(info)
+            nodes = nodes_at(sites)
+            reports = lookup.reports_under_any_name(records, info, nodes)
+            return lookup.replicas_of(records, info, reports)
+
+        return sorted(
+            SoleReplica(info.image, info.name, info.size, info.trashed)
+            for info in images
+            if removal.may_lose(replicas_of(info))
         )
     except (errors.RecordCorrupt, errors.RecordTooNew) as error:
         raise errors.PeerRefused(
-            f'cannot determine which images would be lost with site {site}: '
+            f'cannot determine which images would be lost with {name}: '
             f'{error}. If another site has that record, run "glance-geo '
             'audit" to restore it, or use --force to ignore the record'
         ) from error
-
-
-def _find_sole_replicas(
-    records: RecordReader,
-    records_of: Callable[[str], Iterable[Record]],
-    site: str,
-) -> list[SoleReplica]:
-    sites = list(records_of('site'))
-    staying = [
-        record for record in sites if record.id != site and not retired(record)
-    ]
-    leaving = [record for record in sites if record.id == site]
-    members = {record.id for record in staying}
-    images = [
-        image_info
-        for record in records_of('image')
-        if (image_info := read_stored_image(records, record)).ready
-        or image_info.trashed
-        if not image_info.has_http_location
-    ]
-    replicas = ReplicaMap(records, images, records_of('holding'))
-    nodes = nodes_at(staying)
-    lost = []
-    for image_info in images:
-        if image_info.trashed:
-            if _is_lost_from_trash(records, image_info, leaving, staying):
-                lost.append(SoleReplica.of(image_info))
-            continue
-        is_at_site = bool(
-            site in replicas.present_at(image_info.image)
-            or any(own.site == site for own in image_info.site_local)
-            or (
-                image_info.home == site
-                and (image_info.locations or image_info.files)
-            )
-        )
-        holders = {own.site for own in image_info.site_local}.union(
-            replicas.complete_at(image_info.image)
-        )
-        # A replica at a site that may not store the image does not count.
-        elsewhere = any(
-            not decisions.denial(records, image_info, holder)
-            for holder in members & holders
-        )
-        if (
-            is_at_site
-            and not elsewhere
-            and not has_enough_shards(
-                records,
-                image_info,
-                (
-                    entry.report
-                    for entry in read_reports(records, image_info, nodes)
-                ),
-            )
-        ):
-            lost.append(SoleReplica.of(image_info))
-    return sorted(lost, key=lambda copy: copy.image)
-
-
-def _is_lost_from_trash(
-    records: RecordReader,
-    image_info: ImageInfo,
-    leaving: Sequence[Record],
-    staying: Sequence[Record],
-) -> bool:
-    """Return True if a deleted image can be restored only with some site."""
-
-    def is_found(sites: Sequence[Record]) -> bool:
-        found = find_data(records, image_info, sites)
-        return bool(found.sources) or has_other_source(image_info, sites)
-
-    deleters = decisions.deleting_edge_sites(records, image_info)
-    reliable = [
-        site
-        for site in staying
-        if site.id not in deleters
-        and not decisions.denial(records, image_info, site.id)
-    ]
-    return (
-        not is_found(reliable)
-        and is_found([*reliable, *leaving])
-        and not has_active_user(records, image_info)
-    )
 
 
 def describe_sole_replicas(lost: Sequence[SoleReplica]) -> str:
@@ -213,6 +191,7 @@ def describe_sole_replicas(lost: Sequence[SoleReplica]) -> str:
     )
     more = ', …' if len(lost) > _NAMED else ''
     text = f'. It has the only replica of {len(lost)} images: {named}{more}'
+    text += '. Replicas at unreachable nodes and draining sites do not count'
     if trashed := sum(copy.is_trashed for copy in lost):
         text += (
             f'. The trash has {trashed} of these images, and "glance-geo '
@@ -227,6 +206,7 @@ def retire(
     by: str,
     force: bool,
     has: Context | None = None,
+    reachable: Set[str] = frozenset(),
 ) -> list[SoleReplica]:
     """Retire a site: remove it from the members, revoke its certificates,
     mark its replicas as removed and abort its unfinished uploads.
@@ -234,7 +214,8 @@ def retire(
     :param by: name of this site
     :param force: proceed even if writes or image data exist only at that site
     :param has: the site's current version vector; None uses its last report
-    :returns: the images whose data is lost with the site
+    :param reachable: the nodes that have responded to a probe
+    :returns: the images whose data may be lost with the site
     :raises PeerRefused: the site is unknown or is this site, or data would be
         lost without ``force``
     """
@@ -253,7 +234,7 @@ def retire(
             f'cannot retire site {site}: it is unknown at site {by}; check '
             'the name with "glance-geo site list"'
         )
-    lost = find_sole_replicas(records, site, force)
+    lost = find_sole_replicas(records, site, reachable, force)
     if not force and (site_vector is None or missing):
         raise errors.PeerRefused(
             f'site {site} may have writes that have not been replicated to '
@@ -336,16 +317,6 @@ def incarnations_with_missing_writes(
     ]
 
 
-def release(records: SiteRecords, site: str, by: str, vector: object) -> None:
-    """Retire a site at its own request, provided that no data would be lost.
-
-    :param by: name of this site
-    :param vector: the unvalidated version vector that the site sent
-    :raises PeerRefused: writes or image data exist only at that site
-    """
-    retire(records, site, by, False, validation.parse_vector(vector))
-
-
 def remove_replica_reports(records: SiteRecords, of: str, name: str) -> None:
     """Record that a site or node no longer stores any replicas.
 
@@ -356,7 +327,7 @@ def remove_replica_reports(records: SiteRecords, of: str, name: str) -> None:
     :param of: ``'site'`` or ``'node'``, the kind of object in ``name``
     :param name: name of the site or node
     """
-    for record in record_lister(records, force=True)('holding'):
+    for record in _record_lister(records, force=True)('holding'):
         if _is_held_by(record, of, name):
             records.update('holding', record.id, _ended)
 
@@ -367,7 +338,7 @@ def _is_held_by(record: Record, of: str, name: str) -> bool:
     if page is None:
         return any(
             (report.site if of == 'site' else report.node) == name
-            for report in live_reports([record])
+            for report in lookup.live_reports([record])
         )
     if of == 'site':
         return replica_index.site_of(page.owner) == name

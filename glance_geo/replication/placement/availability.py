@@ -5,12 +5,15 @@ Every node answers this for itself, under every placement policy. It remembers
 for each image the nodes that prove it readable, usually just one. An image is
 examined again only if its records change, or the route to one of these nodes.
 
+Commands that remove a site or node cannot wait for that, and probe all nodes.
+
 The same results tell API users where an image is (``os_geo_availability``).
 """
 
 import enum
 import functools
 import itertools
+import math
 import threading
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
@@ -22,14 +25,19 @@ from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records import replica_index
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.core.replicas import lookup
-from glance_geo.core.replicas.model import Replica
+from glance_geo.core.replicas import lookup, safety
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.core.topology import NodeName
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
+from glance_geo.replication.replicas.lease_relay import route_to
 from glance_geo.replication.rpc.local_messages import SiteView, SiteViewRequest
-from glance_geo.replication.rpc.messages import DigestRequest
+from glance_geo.replication.rpc.messages import (
+    LEASES,
+    DigestRequest,
+    LeaseRequest,
+)
+from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.runtime import Runtime
 
 _ROUND_SECONDS = 10.0
@@ -44,6 +52,10 @@ _RECHECKS = 20
 _PROBE_SECONDS = 60.0
 # Changed images that one request for views examines ahead of the next round.
 _REFRESHES = 3
+# Number of nodes that a command probes at the same time.
+_CONCURRENT_PROBES = 32
+# Time that a command waits for the responses of each hundred nodes.
+_RESPONSE_SECONDS = 5.0
 
 Routes = Mapping[str, str | None]
 """Reachable node -> the core site that relays to it; None if it is direct."""
@@ -73,27 +85,10 @@ class _Finding(NamedTuple):
     updated_at: int | None = None
 
 
-def has_all_data(
-    records: RecordReader, image_info: ImageInfo, reports: Sequence[Replica]
-) -> bool:
-    """Return True if the nodes with these reports can supply a whole image.
-
-    While the shards of a spread image move to a new replica set, the reports
-    cannot prove this. The shards then count until a download is stuck.
-    """
-    return lookup.is_complete(records, image_info, reports) or (
-        image_info.may_have_shards
-        and any(report.pull for report in reports)
-        and not any(report.is_stuck for report in reports)
-        and sum(report.present_chunks for report in reports)
-        >= max(1, *(report.total_chunks for report in reports))
-    )
-
-
 class AvailabilityMonitor:
     """Tracks the images whose data this node cannot obtain.
 
-    ``note``, ``unavailable`` and ``site_views`` may be called from any thread.
+    The public methods may be called from any thread.
 
     :ivar task: examines the images that have changed
     :ivar probe_task: checks that the nodes with the replicas still respond
@@ -103,6 +98,7 @@ class AvailabilityMonitor:
         self, runtime: Runtime, records: RecordReader, contacts: PeerDirectory
     ):
         self._clock = runtime.clock
+        self._probe_limit = runtime.limit(_CONCURRENT_PROBES)
         self._records = records
         self._contacts = contacts
         # Protects ``_since``, and the four attributes that ``note`` writes.
@@ -147,6 +143,49 @@ class AvailabilityMonitor:
         before = self._clock.monotonic() - _GRACE_SECONDS
         with self._lock:
             return sorted(i for i, at in self._since.items() if at <= before)
+
+    def reachable_nodes(self) -> frozenset[str]:
+        """Probe the nodes of all sites, and return the names of those that
+        respond, directly or through a core site. Includes this node.
+
+        Blocks for several seconds if a node has only just failed.
+        """
+        contacts = self._contacts
+        clients = contacts.nodes.same_site()
+        for peer in contacts.peers.values():
+            if peer.reachable is not False or peer.relay:
+                clients |= contacts.nodes.for_site(peer.client)
+            if not peer.reachable:
+                peer.schedule_probe()  # It may be back, or need a relay.
+        deadline = self._clock.monotonic() + _RESPONSE_SECONDS * math.ceil(
+            len(clients) / 100
+        )
+        reachable = [contacts.node]
+        finished = {node: threading.Event() for node in clients}
+
+        def probe(node: NodeName) -> None:
+            is_late = self._clock.monotonic() > deadline
+            if not is_late and self._responds(clients[node]):
+                reachable.append(node)
+            finished[node].set()
+
+        for node in clients:
+            self._probe_limit.spawn('probe', functools.partial(probe, node))
+        for event in finished.values():
+            self._clock.wait(event, max(0, deadline - self._clock.monotonic()))
+        return frozenset(reachable)
+
+    def _responds(self, client: PeerClient) -> bool:
+        route = route_to(client, self._contacts.peers)
+        try:
+            if route is client:
+                client.digest(DigestRequest(latest=True))
+            else:
+                # Core sites forward only lease requests. This one is empty.
+                route.call(LEASES, LeaseRequest([]))
+        except errors.GeoError:
+            return False
+        return True
 
     def site_views(self, request: SiteViewRequest) -> dict[str, SiteView]:
         """Return the home site and the availability of some images.
@@ -324,19 +363,17 @@ class AvailabilityMonitor:
                 self._records, info, candidates
             )
             reports = [each.report for each in timed]
-            if complete := [r for r in reports if r.is_complete]:
-                nearest = max(
-                    complete,
-                    key=lambda r: (r.node == this_node, r.site == site),
-                )
+            replicas = lookup.replicas_of(self._records, info, reports)
+            sources = safety.find_sources(replicas, {*candidates}).nodes
+            if complete := sources & replicas.complete:
+                local = {n for n in complete if n.partition('/')[0] == site}
+                nearest = min(complete & {this_node} or local or complete)
                 return _Finding(
-                    frozenset([nearest.node]),
-                    Availability.LOCAL
-                    if nearest.site == site
-                    else Availability.REMOTE,
+                    frozenset([nearest]),
+                    Availability.LOCAL if local else Availability.REMOTE,
                 )
         holders = frozenset({report.node for report in reports} | unknown)
-        if has_all_data(self._records, info, reports):
+        if sources or safety.are_shards_moving(info, reports):
             return _Finding(holders, Availability.REMOTE)
         return _Finding(holders if unknown else frozenset())
 
@@ -373,10 +410,8 @@ class AvailabilityMonitor:
         client = self._contacts.nodes.for_site(peer.client).get(NodeName(node))
         if peer.retired or client is None:
             del self._probe_due[node]
-        elif client is not peer.client and peer.reachable:
-            try:
-                client.digest(DigestRequest(latest=True))
-            except errors.GeoError:
+        elif client is not peer.client and (peer.reachable or peer.relay):
+            if not self._responds(client):
                 self._silent_nodes.add(node)
                 self._probe_due[node] = now
                 return _ROUND_SECONDS

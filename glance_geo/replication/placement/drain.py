@@ -21,6 +21,7 @@ import logging
 import math
 import zlib
 from collections.abc import (
+    Callable,
     Collection,
     Iterable,
     Iterator,
@@ -50,7 +51,11 @@ from glance_geo.core.records.resolution import (
     resolved_values,
 )
 from glance_geo.core.replicas import progress
-from glance_geo.core.replicas.lookup import is_complete, read_reports
+from glance_geo.core.replicas.lookup import (
+    is_complete,
+    read_reports,
+    replicas_of,
+)
 from glance_geo.core.replicas.model import Replica, ReplicaState
 from glance_geo.core.status import DrainStatus
 from glance_geo.core.topology import NodeName
@@ -116,6 +121,10 @@ _STUCK_IN_TRASH = (
 )
 _PAUSED = ', but the transfer is paused: run "glance-geo transfer resume"'
 _NO_REACHABLE_SITE = 'no other site can be reached'
+_NO_REACHABLE_REPLICA = (
+    'the other replicas are at nodes that do not respond: restore those '
+    'nodes, or retire their site'
+)
 # Maximum number of images listed in the status.
 _MAX_LISTED = 100
 # Maximum number of reasons in the one-line summary.
@@ -656,6 +665,7 @@ class DrainController:
     :param peers: the other sites, with their reachability
     :param nodes: clients for the individual nodes of multi-node sites
     :param marker: updated after another site has retired this site
+    :param probe: returns the names of the reachable nodes
     :ivar progress: state of the drain; None if no drain is running
     """
 
@@ -669,6 +679,7 @@ class DrainController:
         leases: DrainLeases,
         notifier: WriteNotifier,
         marker: RetirementMarker,
+        probe: Callable[[], Set[str]],
     ):
         self._runtime = runtime
         self._clock = runtime.clock
@@ -679,6 +690,7 @@ class DrainController:
         self._nodes = nodes
         self._notifier = notifier
         self._marker = marker
+        self._probe = probe
         self._handoff = ImageHandoff(
             runtime.clock, peers.site, records, store, peers, notifier
         )
@@ -962,23 +974,38 @@ class DrainController:
         nodes = membership.nodes_at(
             record for record in sites if record.id in members
         )
+        unleased: list[ImageInfo] = []
         for start in range(0, len(images), _BATCH_SIZE):
             if self.task.stopping:
                 return
             batch = images[start : start + _BATCH_SIZE]
-            self._hand_off_batch(batch, state, nodes, staying)
+            unleased += self._hand_off_batch(batch, state, nodes, staying)
+        if not unleased:
+            return
+        # No lease proves that the other replicas are reachable.
+        removal = retirement.RemovalCheck(
+            self._records, sites, self._site, self._probe()
+        )
+        for info in unleased:
+            reports = self._read_reports(info, nodes)
+            if removal.may_lose(replicas_of(self._records, info, reports)):
+                state.mark_pending(info.image, _NO_REACHABLE_REPLICA, 0)
+            else:
+                state.mark_done(info.image)
 
     def _hand_off_batch(
         self,
-        images: Iterable[ImageInfo],
+        images: Sequence[ImageInfo],
         state: DrainProgress,
         nodes: Sequence[NodeName],
         staying: Set[str],
-    ) -> None:
+    ) -> list[ImageInfo]:
         """Hand off one batch of images and request their leases together.
 
         :param nodes: the nodes of all member sites
         :param staying: the member sites that are not draining
+        :returns: the images that need no lease, such as IPFS pins and copies
+            in site-local stores. They are not marked as done.
         """
         lease_needs: dict[str, dict[LeaseNeed, frozenset[NodeName]]] = {}
 
@@ -1012,11 +1039,12 @@ class DrainController:
             },
             self._reachable_nodes(staying),
         )
-        for image in lease_needs:
+        for image, needs in lease_needs.items():
             if image in refused:
                 state.mark_pending(image, refused[image], 0)
-            else:
+            elif needs:
                 state.mark_done(image)
+        return [info for info in images if lease_needs.get(info.image) == {}]
 
     def _reachable_nodes(self, staying: Set[str]) -> dict[NodeName, Grantor]:
         """Return the nodes of reachable, non-draining sites, nearest first,

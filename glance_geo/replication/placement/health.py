@@ -1,16 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """Finds the images that have fewer healthy replicas than required.
 
-A replica counts only if its node reports it as healthy and its site is not
-dead. Repair happens elsewhere: the replica controller downloads a damaged
-replica again, and the placement controller replaces a lost or stalled site.
-This module determines which images are still under-replicated, since when, and
-why. Each image is monitored by the site that coordinates it.
+This decides when to repair, not whether an image is safe (see
+``core.replicas.safety``). A short outage must not start a repair, so a healthy
+replica counts until its site is dead. The replica controller downloads a
+damaged replica again, and the placement controller replaces a lost or stalled
+site. This module determines which images are still under-replicated, since
+when, and why. Each image is monitored by the site that coordinates it.
 """
 
 import collections
 import dataclasses
-import itertools
 import threading
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
@@ -151,7 +151,7 @@ class ReplicaHealthMonitor:
         # Compare the nodes, because a node can leave while its site remains.
         has_changed = (
             dead_sites.keys() != self._dead_sites.keys()
-            or _all_nodes(nodes) != _all_nodes(self._nodes)
+            or nodes != self._nodes
         )
         self._nodes, self._dead_sites = nodes, dead_sites
         return has_changed
@@ -317,10 +317,6 @@ def _nodes_by_site(sites: Iterable[Record]) -> Nodes:
         for record in sites
         if not membership.retired(record)
     }
-
-
-def _all_nodes(nodes: Nodes) -> set[NodeName]:
-    return set(itertools.chain.from_iterable(nodes.values()))
 
 
 def find_under_replication(

@@ -194,12 +194,12 @@ def _with_unknown_state(replica: ReplicaStatus) -> ReplicaStatus:
 
 def complete_at(records: RecordReader) -> dict[str, frozenset[str]]:
     """Return image ID -> the sites that report a complete replica."""
-    return lookup.ReplicaMap(
-        records,
-        map(read_image_info, records.list('image')),
-        records.list('holding'),
-        counts=lambda report: True,
-    ).complete_sites()
+    images = [*map(read_image_info, records.list('image'))]
+    replicas = lookup.ReplicaMap(records, images, records.list('holding'))
+    return {
+        info.image: frozenset(replicas.complete_at(info.image))
+        for info in images
+    }
 
 
 def missing_at(

@@ -30,7 +30,7 @@ from glance_geo.replication.rpc.local_messages import (
     SiteView,
     SiteViewRequest,
 )
-from glance_geo.replication.rpc.messages import PlacementRequest
+from glance_geo.replication.rpc.messages import Empty, PlacementRequest
 
 # A download over a slow link takes long, and the agent has its own timeouts.
 _RESPONSE_SECONDS = 3600.0
@@ -38,6 +38,8 @@ _CONNECT_SECONDS = 5.0
 _RETRY_SECONDS = 0.25
 _HUNG_SECONDS = 3.0
 _VIEW_SECONDS = 0.5
+# A hung agent must not block a backup or a forced retirement.
+_PROBE_SECONDS = 60.0
 # After a failed request for views, the pause is this many times its duration.
 _VIEW_BACKOFF = 20
 # The first delay between polls is short, because the wait often is.
@@ -281,6 +283,14 @@ class LocalAgent:
                 f'image {image_id}: {len(names)} chunks are not stored on '
                 f'this node, and its agent could not download them: {error}'
             ) from error
+
+    def reachable_nodes(self) -> frozenset[str]:
+        """Return the names of the nodes that respond to the agent's probe.
+
+        :raises AgentUnavailable: the agent does not respond
+        """
+        client = LocalAgent(self._path, timeout=_PROBE_SECONDS)
+        return frozenset(local_messages.REACHABLE.call(client, Empty()))
 
     @functools.cached_property
     def _stall_client(self) -> 'LocalAgent':

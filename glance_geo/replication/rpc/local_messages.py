@@ -368,6 +368,8 @@ TRANSFERS = LocalRoute('/transfers', Empty, TransfersStatus)
 PAUSE = LocalRoute('/pause', PauseRequest, TransfersStatus)
 RESUME = LocalRoute('/resume', ResumeRequest, TransfersStatus)
 
+REACHABLE = LocalRoute('/reachable', Empty, list[str], LocalPool.SITES)
+"""Probes the nodes of all sites, and returns those that respond."""
 SYNC = LocalRoute('/sync', Empty, Empty)
 PROBE = LocalRoute('/reach', Empty, dict[str, SiteProbe], LocalPool.SITES)
 DRAIN = LocalRoute('/drain', Empty, Empty)
