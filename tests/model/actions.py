@@ -601,7 +601,20 @@ class Actions:
     def retire(self, node, _, rng):
         core = self._may_go(node) and self._core(node, rng)
         if core and self._succeeds(core, 'site', 'retire', node.site):
+            self._check_removed(self._site(node))
             self._remove_site(node)
+
+    def _check_removed(self, removed):
+        """Check that no image is left only on nodes that are down."""
+        up = [n for n in self._cloud if _is_running(n) and n not in removed]
+        for image in self._ledger:
+            self._require(
+                self._ledger.has_thief
+                or not (image.must_be_stored and image.is_stored_at(removed))
+                or image.is_stored_at(up),
+                'P8: a removal relies only on reachable nodes',
+                image,
+            )
 
     @action(0.7, needs_trust=True)
     def lose_site(self, node, _, rng):
@@ -671,6 +684,7 @@ class Actions:
         node.stop()
         self._cloud.sleep(30)
         if self._succeeds(first, 'node', 'remove', node.name):
+            self._check_removed([node])
             self._cloud.remove(node)
             self._ledger.removed.add(node.name)
             listed = [row['node'] for row in first.run('node', 'list')]

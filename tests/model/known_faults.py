@@ -35,6 +35,13 @@ def short(*steps, seed=0):
 KNOWN_FAULTS = {}
 
 FIXED_FAULTS = {
+    'a retirement relied on a site that was down': short(
+        'create rennes',
+        'restart paris',
+        'prefetch nantes',
+        'suspend nantes',
+        'retire rennes',
+    ),
     '"transfer list" showed the traffic of a retired site': short(
         step('create rennes', placement='everywhere'), 'lose_site nantes'
     ),

@@ -15,10 +15,12 @@ from glance_geo.core.records import (
 )
 from glance_geo.core.records.observed_time import START_US, ObservedTime
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas import safety
 from glance_geo.db.calls import rows
 from glance_geo.db.records import observed_clock
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
+from glance_geo.replication.cluster.membership import nodes_at
 from glance_geo.replication.placement import availability
 from glance_geo.replication.placement.drain import DrainController
 from glance_geo.replication.sync import backlog
@@ -136,6 +138,7 @@ _LATEST_VISIBILITY = resolution, 'resolve', _show_the_latest
 _NO_CONFLICTS = rows, 'conflicts', lambda *_: {}
 _NO_DISPLACEMENT = collisions, 'reconcile', _drop_displaced
 _SLOW_ALERTS = availability, '_GRACE_SECONDS', 600
+_ALL_NODES_COUNT = retirement, 'lasting_nodes', lambda s, _: {*nodes_at(s)}
 _NO_TEST_WRITES = ChunkStore, 'probe', lambda _: None
 _HASTY_ALERTS = backlog, '_follow', lambda *_: backlog._Backlog({}, 1, -1e9)
 
@@ -209,6 +212,12 @@ _HASTY_ALERTS = backlog, '_follow', lambda *_: backlog._Backlog({}, 1, -1e9)
             id='a displaced namespace is kept',
         ),
         pytest.param(
+            _ALL_NODES_COUNT,
+            FIXED_FAULTS['a retirement relied on a site that was down'],
+            'P8: a removal relies only on reachable nodes',
+            id='only reachable nodes make an image safe',
+        ),
+        pytest.param(
             _SLOW_ALERTS,
             short('create rennes', 'lose_site rennes'),
             'P9: health reports a bad answer',
@@ -269,12 +278,7 @@ def test_a_site_that_drops_replicated_images_is_detected(
 
 def test_a_lossy_drain_is_detected_and_its_history_is_shortened(monkeypatch):
     monkeypatch.setattr(DrainController, '_local_images', lambda *_: iter(()))
-    retire = retirement.retire
-    monkeypatch.setattr(
-        retirement,
-        'release',
-        lambda records, site, by, vector: retire(records, site, by, True),
-    )
+    monkeypatch.setattr(safety, 'depends_on', lambda *_: False)
     create, leave = Step(1, 'create', 'rennes'), Step(3, 'leave', 'rennes')
     steps = History(
         0, NODES, 'nantes', [create, Step(2, 'restart', 'paris'), leave]
