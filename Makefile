@@ -114,7 +114,7 @@ test-system: system-env docs
 # which the workers share. Without the "=", pytest takes the shard "tools" for a path.
 test-long: WORKERS = 2
 test-long:
-	@$(PYTHON) tests/support/shards.py '$(SHARD)'
+	@$(PYTHON) tests/support/harness/shards.py '$(SHARD)'
 	@$(MAKE) --no-print-directory system-env $(if $(filter deployment,$(SHARD)),$(TOX))
 	$(if $(filter deployment,$(SHARD)),$(TOX) run -q -e nova && $(TOX) run -q -e horizon)
 	GLANCE_GEO_TEST_SEED=$${GLANCE_GEO_TEST_SEED:-fresh} \
@@ -138,7 +138,7 @@ release: | needs
 	deploy/debian/build
 	deploy/debian/build --compute
 	$(MAKE) dist docs
-	$(VENV)/bin/pytest -q tests/unit/test_version.py
+	$(VENV)/bin/pytest -q tests/unit/repository/test_version.py
 	mv dist/python/* dist && rmdir dist/python
 	tar -czf dist/glance_geo-$(VERSION)-manual.tar.gz -C .cache --owner=0 --group=0 \
 	  --exclude=.doctrees --transform='s/^docs/glance_geo-$(VERSION)-manual/' docs
@@ -168,7 +168,7 @@ config: $(STAMP)
 
 .PHONY: api-ref
 api-ref: system-env
-	GLANCE_GEO_TEST_WRITE_API_REF=1 $(VENV)/bin/pytest tests/functional/test_geo_api_reference.py
+	GLANCE_GEO_TEST_WRITE_API_REF=1 $(VENV)/bin/pytest tests/functional/glance_api/test_geo_api_reference.py
 
 clean:
 	rm -rf $(VENV) .venv-tox .venv-evaluation .tox .cache

@@ -21,13 +21,14 @@ from geolab import isolation, layout, planning, processes  # noqa: E402
 isolation.isolate_process()
 
 from glance_geo.db.records import fence  # noqa: E402
-from tests.support import kubo, library_costs, preloaded, seeds  # noqa: E402
+from tests.support.harness import library_costs, preloaded, seeds  # noqa: E402
+from tests.support.servers import kubo  # noqa: E402
 
 pytest_plugins = [
-    'tests.cloud.fixtures',
-    'tests.support.leaks',
-    'tests.support.runtimes',
-    'tests.support.suites',
+    'tests.support.cloud.fixtures',
+    'tests.support.harness.leaks',
+    'tests.support.harness.runtimes',
+    'tests.support.harness.suites',
 ]
 
 # Give each pytest-xdist worker its own range of ports.

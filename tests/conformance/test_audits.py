@@ -9,9 +9,10 @@ from glance_geo.db.backends import open_backend
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync.digest_cache import DigestCache
-from tests.property.sync import Peer, pull
-from tests.support import audits, metadata_backends
-from tests.support.stored_records import digest_of
+from tests.support.records import audits
+from tests.support.records.stored_records import digest_of
+from tests.support.records.sync import Peer, pull
+from tests.support.servers import metadata_backends
 
 # Sites that share one of the other backends have nothing to compare.
 PER_SITE = (

@@ -14,7 +14,8 @@ from glance_geo.core.interfaces.backend import Trait
 from glance_geo.db import api
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
-from tests.support import forked_workers, metadata_backends, tiers
+from tests.support.harness import tiers
+from tests.support.servers import forked_workers, metadata_backends
 
 
 @pytest.mark.parametrize(
@@ -46,7 +47,7 @@ def test_p1_a_backend_opened_before_a_fork_survives_the_parent(
             '-W',
             'ignore',
             '-m',
-            'tests.support.forked_workers',
+            'tests.support.servers.forked_workers',
             url,
             tmp_path,
             how,

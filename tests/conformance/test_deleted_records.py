@@ -20,13 +20,13 @@ from glance_geo.db.backends import open_backend
 from glance_geo.db.records import usage
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync import gc
-from tests.riak import RiakCluster
-from tests.support import metadata_backends
-from tests.support.callers import ADMIN
-from tests.support.observed_time import observe
-from tests.support.stored_records import markers_of
+from tests.support.records.callers import ADMIN
+from tests.support.records.observed_time import observe
+from tests.support.records.stored_records import markers_of
+from tests.support.riak import RiakCluster
+from tests.support.servers import cockroach, metadata_backends
 
-SHARED = ('riak', 'cockroachdb', 'redis')
+SHARED = ('riak', cockroach.NAME, 'redis')
 SITES = ('paris', 'rennes')
 LIMITS = MetadataLimits(project=100_000, tombstones=500_000)
 IDS = [str(uuid.UUID(int=number)) for number in range(1, 50)]
@@ -92,7 +92,7 @@ def collect(calls, days_later, trash_days=7, unreachable=()):
     return stats.collected
 
 
-@pytest.mark.parametrize('name', [*metadata_backends.PRODUCTS, 'cockroachdb'])
+@pytest.mark.parametrize('name', [*metadata_backends.PRODUCTS, cockroach.NAME])
 def test_deleted_images_count_only_against_their_own_limit(
     name, tmp_path, open_api
 ):

@@ -12,8 +12,8 @@ from glance_geo.core.interfaces.backend import Trait
 from glance_geo.core.records.record import REMOVED
 from glance_geo.db.backends import open_backend
 from glance_geo.db.records.record_store import RecordStore
-from tests.support import metadata_backends
-from tests.support.seeds import seed_of
+from tests.support.harness.seeds import seed_of
+from tests.support.servers import metadata_backends
 
 VALUES = {
     'name': ('a', 'é' * 40, None),

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Conformance tests for metadata backends.
 
-To test a new backend, add it to ``tests/support/metadata_backends.py``. A test
-is skipped only if the backend lacks a trait.
+To test a new backend, add it to
+``tests/support/servers/metadata_backends.py``. A test is skipped only if the
+backend lacks a trait.
 """
 
 import contextlib
@@ -14,8 +15,9 @@ from glance_geo.core import errors
 from glance_geo.core.interfaces.backend import Repair, Term, Trait
 from glance_geo.core.interfaces.backend_state import BackendState, read_state
 from glance_geo.db.backends import open_backend
-from tests.support import metadata_backends, tiers
-from tests.support.metadata_backends import NAMES
+from tests.support.harness import tiers
+from tests.support.servers import cockroach, metadata_backends
+from tests.support.servers.metadata_backends import NAMES
 
 
 @pytest.fixture(params=tiers.variants([*NAMES, 'galera'], NAMES))
@@ -361,7 +363,7 @@ def test_p1_sqlite_keeps_acknowledged_writes(tmp_path):
 
 @pytest.mark.parametrize(
     'name, turns',
-    [('sqlite', 20), ('mariadb', 2), ('postgresql', 2), ('cockroachdb', 3)],
+    [('sqlite', 20), ('mariadb', 2), ('postgresql', 2), (cockroach.NAME, 3)],
 )
 def test_concurrent_clients_can_create_a_new_database(tmp_path, name, turns):
     """The processes of a node do this when they first start."""

@@ -17,8 +17,8 @@ from glance_geo.replication.cluster.site_record import (
     LocalNode,
     SiteRecordPublisher,
 )
-from tests.support import metadata_backends
-from tests.support.site_nodes import NAMES, Nodes
+from tests.support.agents.site_nodes import NAMES, Nodes
+from tests.support.servers import cockroach, metadata_backends
 
 SHARED = (
     'memory',
@@ -28,7 +28,7 @@ SHARED = (
     'riak',
     'mariadb',
     'postgresql',
-    'cockroachdb',
+    cockroach.NAME,
 )
 
 

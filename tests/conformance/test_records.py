@@ -18,7 +18,7 @@ from glance_geo.db.backends import open_backend
 from glance_geo.db.glance_sql.records import SQLRecords
 from glance_geo.db.glance_sql.source import SQLSource
 from glance_geo.db.records.record_store import RecordStore
-from tests.support import cockroach, metadata_backends
+from tests.support.servers import cockroach, metadata_backends
 
 IMAGE = '11111111-2222-3333-4444-555555555555'
 HOSTED = 'in the SQL database of Glance'
@@ -36,7 +36,7 @@ def open_records(name, directory):
     return SQLRecords(open_backend(url), 'paris', SQLSource(url))
 
 
-@pytest.fixture(params=[*metadata_backends.PRODUCTS, 'cockroachdb', HOSTED])
+@pytest.fixture(params=[*metadata_backends.PRODUCTS, cockroach.NAME, HOSTED])
 def log(request, tmp_path):
     records = open_records(request.param, tmp_path)
     yield records

@@ -3,7 +3,7 @@
 
 import pytest
 
-from tests.riak import RiakCluster, transcripts
+from tests.support.riak import RiakCluster, transcripts
 
 _UNUSED = 'the backend never sends this kind of request'
 _WORST_ORDER = (

@@ -11,7 +11,7 @@ from glance_geo.core import errors
 from glance_geo.db.api import NoAgent
 from glance_geo.db.backends import open_backend
 from glance_geo.db.site_records import open_records
-from tests.support import metadata_backends
+from tests.support.servers import metadata_backends
 
 KEY = 'local/*/schema'
 

@@ -21,7 +21,7 @@ from glance_geo.assembly import stores
 from glance_geo.conf import location_keys
 from glance_geo.core import errors
 from glance_geo.core.images import location as geo_location
-from tests.support import kubo
+from tests.support.servers import kubo
 
 _CONF = """\
 [DEFAULT]

@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from tests.support import servers
-from tests.support.documents import ROOT
+from tests import ROOT
+from tests.support.servers import servers
 
 VALKEY = shutil.which('valkey-server')
 
@@ -21,8 +21,12 @@ VALKEY = shutil.which('valkey-server')
     [
         ('tests/conformance', '-k', 'redis and not valkey'),
         ('tests/glance/test_glance_data_api.py', '-k', 'redis'),
-        ('tests/faults/test_backends.py', '-k', 'not riak and not sqlite'),
-        ('tests/faults/test_redis_durability.py',),
+        (
+            'tests/functional/backends/test_backend_faults.py',
+            '-k',
+            'not riak and not sqlite',
+        ),
+        ('tests/functional/backends/test_redis_durability.py',),
     ],
     ids=['conformance', 'glance', 'faults', 'durability'],
 )

@@ -20,7 +20,7 @@ from glance.tests.functional.db import base, base_metadef, test_sqlalchemy
 
 from glance_geo.db import api
 from glance_geo.db.migration import metadef_files
-from tests.support import metadata_backends
+from tests.support.servers import metadata_backends
 
 
 @pytest.fixture(autouse=True)

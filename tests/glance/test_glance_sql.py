@@ -4,7 +4,7 @@
 All 252 of ``glance.tests.functional.db.test_sqlalchemy``, none overridden, on
 the data API that ``metadata_backend = sql`` gives Glance. They run on a
 three-node Galera cluster, on PostgreSQL, and on the substitute for CockroachDB
-(``tests/support/cockroach.py``).
+(``tests/support/servers/cockroach.py``).
 """
 
 import functools
@@ -25,12 +25,12 @@ from glance_geo.db.calls.placement import ImagePlacement
 from glance_geo.db.glance_sql.placement import PlacementAPI
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.db.sql import calls
-from tests.support import glance_database
+from tests.support.servers import cockroach, glance_database
 
-# ``test_cockroachdb_contention`` calls each function in every run.
+# ``test_contention`` calls each function in every run.
 pytestmark = pytest.mark.long
 
-KINDS = ('cockroachdb', 'postgresql', 'galera')
+KINDS = (cockroach.NAME, 'postgresql', 'galera')
 
 galera = glance_database.galera  # a fixture
 

@@ -32,9 +32,9 @@ from glance.tests import functional
 from glance.tests.functional import ft_utils
 from oslo_db import options as db_options
 
-from tests.support import metadata_backends
-from tests.support.glance_tests import CONF, OnGeo
-from tests.support.servers import until
+from tests.support.servers import metadata_backends
+from tests.support.servers.servers import until
+from tests.support.sites.glance_tests import CONF, OnGeo
 
 _LOOKS_INTO_FILES = (
     'looks for the image in the directory of a file store, or '

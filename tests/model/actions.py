@@ -21,7 +21,6 @@ from glance_geo.core.topology import node_name
 from glance_geo.operations.adoption.cleanup import OldCopyDeleter
 from glance_geo.operations.adoption.copier import ImageCopier
 from glance_geo.operations.adoption.verification import GeoStore
-from tests.cloud.images import RequestFailed
 from tests.model import merging
 from tests.model.disks import refuses_to_start, unmounted
 from tests.model.health import HealthCheck
@@ -34,7 +33,8 @@ from tests.model.ledger import (
     values_at,
 )
 from tests.model.thief import Thief
-from tests.support.migrations import Files
+from tests.support.cloud.images import RequestFailed
+from tests.support.sites.migrations import Files
 
 _DAY = 86_400
 _LONG_JUMPS = (31 * _DAY, -400 * _DAY)

@@ -7,10 +7,10 @@ from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records import digests
 from glance_geo.core.roles import Role
 from glance_geo.replication.monitoring import metrics
-from tests.cloud.images import RequestFailed
 from tests.model import merging, thief
 from tests.model.actions import SETTLE_SECONDS
 from tests.model.ledger import ATTRIBUTES, shown_at, values_at
+from tests.support.cloud.images import RequestFailed
 
 _QUIET_SECONDS = 60
 # Requests that an idle cloud makes, to detect changes and failures.

@@ -6,12 +6,12 @@ import random
 from typing import Any, NamedTuple
 
 from glance_geo.core.roles import Role
-from tests.cloud.fixtures import open_cloud
 from tests.model.actions import FAULTS, WEIGHTS, Actions
 from tests.model.checks import Checks
 from tests.model.choices import Choices
 from tests.model.health import HealthCheck
 from tests.model.ledger import Ledger, Violation
+from tests.support.cloud.fixtures import open_cloud
 
 _ZONES = {
     'paris': 'west',

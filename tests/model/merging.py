@@ -14,8 +14,8 @@ import webob.exc
 from glance.common import exception
 
 from glance_geo.core.records.record import includes
-from tests.cloud.images import RequestFailed
 from tests.model.ledger import writes_at
+from tests.support.cloud.images import RequestFailed
 
 FIELDS = {
     'color': ('red', 'green', 'blue', None),

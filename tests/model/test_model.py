@@ -35,7 +35,7 @@ from tests.model.known_faults import (
     step,
 )
 from tests.model.ledger import Violation
-from tests.support.tiers import variants
+from tests.support.harness.tiers import variants
 
 _THEFT = short(
     step('create rennes', protected=True),

@@ -20,11 +20,11 @@ from glance_geo.core.records.record import REMOVED, Creation, Record
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.transfer import blocks
 from glance_geo.replication.rpc import framing, messages
-from tests.cloud.images import RequestFailed
-from tests.hostile import members
 from tests.model.ledger import shown_at
-from tests.support import signed_sites
-from tests.support.signed_sites import DELETION, location, prop
+from tests.support.attacks import members
+from tests.support.cloud.images import RequestFailed
+from tests.support.records import signed_sites
+from tests.support.records.signed_sites import DELETION, location, prop
 
 NAME = 'stolen'
 """The name that the thief gives to images."""

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from geolab import processes
 
-from tests.support.documents import ROOT
+from tests import ROOT
 
 HERE = Path(__file__).parent
 GLANCE = {'2025.1': 30, '2025.2': 31, '2026.1': 32, '2026.2': 33}

@@ -10,6 +10,7 @@ import re
 
 _PYTEST = 'python3 -m pytest -q -rfE --tb=short -p no:cacheprovider'
 _OURS = '_on_sqlite'
+_CONFIGURATION = 'tests/functional/configuration'
 _V2 = 'tests/glance/test_glance_v2_api.py'
 # The other backends are tested with one release; Debian lacks their servers.
 _BACKENDS = (
@@ -45,13 +46,12 @@ def data_api(run):
     _passes(run, f"{_PYTEST} {cases} -k '{backends}'")
     _passes(
         run,
-        f'{_PYTEST} tests/integration/test_data_api_selection.py -m "not '
-        'long"',
+        f'{_PYTEST} {_CONFIGURATION}/test_data_api_selection.py -m "not long"',
     )
     _passes(
         run,
-        f'{_PYTEST} tests/integration/test_glance_manage.py '
-        'tests/integration/test_config_check.py -k "not server_urls"',
+        f'{_PYTEST} {_CONFIGURATION}/test_glance_manage.py '
+        f'{_CONFIGURATION}/test_config_check.py -k "not server_urls"',
     )
 
 
@@ -84,7 +84,7 @@ def v2_api(run):
 
 
 def servers(run):
-    files = 'tests/integration/test_green.py tests/functional/test_servers.py'
+    files = f'tests/unit/test_green.py {_CONFIGURATION}/test_servers.py'
     _passes(run, f'{_PYTEST} {files}')
 
 

@@ -7,7 +7,8 @@ import shlex
 import pytest
 
 from tests.releases import suites
-from tests.support import documents, machines, reader
+from tests.support.manual import documents, reader
+from tests.support.sites import machines
 
 pytestmark = [pytest.mark.long, pytest.mark.root]
 
@@ -53,7 +54,8 @@ def test_debians_glance_serves(machine, suite):
 def test_the_package_has_every_driver(machine):
     machine.check_output(
         'cd ~/glance_geo; python3 -m pytest -q -p no:cacheprovider '
-        'tests/faults/test_riak_security.py tests/unit/test_url_secrets.py '
+        'tests/functional/riak/test_riak_security.py '
+        'tests/unit/db/backends/test_url_secrets.py '
         'tests/conformance -m "not long" -k "riak or url_secrets"'
     )
     machine.check_output(

@@ -8,8 +8,9 @@ import pytest
 from geolab import services
 
 from tests.releases import series
-from tests.support import previous_release, servers
-from tests.support.labs import Client, Lab, command, wait
+from tests.support.servers import servers
+from tests.support.sites import previous_release
+from tests.support.sites.labs import Client, Lab, command, wait
 
 pytestmark = pytest.mark.long
 

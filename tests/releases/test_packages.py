@@ -16,8 +16,9 @@ import zipfile
 
 import pytest
 
-from tests.support import documents, machines, reader
-from tests.support.documents import ROOT
+from tests import ROOT
+from tests.support.manual import documents, reader
+from tests.support.sites import machines
 
 pytestmark = pytest.mark.long
 

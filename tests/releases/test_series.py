@@ -8,9 +8,9 @@ import sys
 import pytest
 from geolab import processes
 
+from tests import ROOT
 from tests.releases import series, suites
-from tests.support import machines
-from tests.support.documents import ROOT
+from tests.support.sites import machines
 
 pytestmark = pytest.mark.long
 

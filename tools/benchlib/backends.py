@@ -225,7 +225,7 @@ class GeoRiak(GeoSQLite):
             return
         root = Path(__file__).resolve().parents[2]
         self.spawn(
-            [sys.executable, '-m', 'tests.riak'],
+            [sys.executable, '-m', 'tests.support.riak'],
             {**isolation.environment(), 'PYTHONPATH': str(root)},
         )
         log = self.directory / 'log'

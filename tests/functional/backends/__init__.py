@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Metadata in SQLite, Redis and SQL servers, with faults."""

@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Replication of metadata: conflicts, audits and quarantine."""

@@ -1,8 +1,0 @@
-# SPDX-License-Identifier: Apache-2.0
-"""Attacks by hostile peers and users, mostly over real connections.
-
-During an attack, and not only after the attacker is disconnected, the victim
-must keep syncing with honest sites, serving them image data, and serving its
-own users. Afterwards its status must name the attacker. The tests assert
-events and their order, never durations.
-"""

@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Selection, seeding, timing and isolation of tests."""

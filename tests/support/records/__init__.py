@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Record stores without an agent, and records to put into them."""
