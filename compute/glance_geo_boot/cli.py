@@ -3,6 +3,7 @@
 
 import argparse
 import contextlib
+import importlib.metadata
 import logging
 import os
 import re
@@ -251,7 +252,7 @@ class App(app.App):
         commands.add_command('record', Record)
         super().__init__(
             'Start servers before their image has arrived (experimental).',
-            '0.10.0',
+            importlib.metadata.version('glance_geo_boot'),
             commands,
             deferred_help=True,
         )
