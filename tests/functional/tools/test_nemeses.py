@@ -35,7 +35,7 @@ def test_p1_p2_p4_hold_in_ten_runs(nemesis, rng, tmp_path):
 @pytest.mark.parametrize('nemesis', ['kill', 'hang', 'partition'])
 def test_p1_p4_hold_on_galera_across_sites(nemesis, rng, tmp_path):
     result = study(
-        *('partitions', '--engine=galera-shared', '--runs=3'),
+        *('partitions', '--backend=galera-shared', '--runs=3'),
         *(f'--nemesis={nemesis}', f'--seed={rng.randrange(10**6)}'),
         *('--out', tmp_path),
     )

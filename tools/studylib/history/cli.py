@@ -54,7 +54,7 @@ def add(subparsers):
         help='random seed of the first run (default: a random one)',
     )
     partitions.add_argument(
-        '--engine',
+        '--backend',
         choices=('sqlite', 'redis', *galera.NODES_PER_SITE),
         default='sqlite',
         help='metadata backend (default: %(default)s)',
@@ -134,7 +134,7 @@ def _partitions(options):
     for name in options.nemesis or nemeses.ALL:
         with scratch.of(options.out) as directory:
             try:
-                lab = runs.lab_for(name, options.engine, directory / 'lab')
+                lab = runs.lab_for(name, options.backend, directory / 'lab')
                 for seed in tqdm(seeds, name, disable=None, leave=False):
                     path = options.out / f'{name}-seed-{seed}.jsonl'
                     events.write(

@@ -20,7 +20,7 @@ _RESPONSES_WITHOUT_FAULT = 15
 _RESPONSES_DURING_FAULT = 30
 
 
-def lab_for(nemesis: str, engine: str, directory: Path) -> Lab:
+def lab_for(nemesis: str, backend: str, directory: Path) -> Lab:
     """Start a lab that suits a nemesis. ``scratch`` unmounts its disk."""
     if nemesis == 'disk-full':
         disk = directory / nemeses.SMALL_DISK
@@ -36,7 +36,7 @@ def lab_for(nemesis: str, engine: str, directory: Path) -> Lab:
     # The membership nemesis adds and retires sites at any of these sites.
     # Clients that wait for the end of a fault would record nothing during it.
     extra = ('[glance_geo]', 'read_stall_timeout = 0')
-    lab.up(list(nemeses.SITES), engine, wan, extra=extra, cores=nemeses.SITES)
+    lab.up(list(nemeses.SITES), backend, wan, extra=extra, cores=nemeses.SITES)
     return lab
 
 
