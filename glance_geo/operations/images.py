@@ -348,7 +348,9 @@ class _ImageSummarizer:
         )
 
     def _is_at_risk(self, replicas: safety.ImageReplicas) -> bool | None:
-        copies = safety.find_sources(replicas, self._lasting).copies
+        sites = retirement.keeping_sites(self._records, replicas)
+        nodes = {node for site in sites for node in self.sites.get(site, ())}
+        copies = safety.find_sources(replicas, self._lasting & nodes).copies
         if copies < _min_safe_replicas(replicas.image_info):
             return True
         return False if self._is_probed else None

@@ -231,7 +231,7 @@ class Agent:
                 ),
                 messages.LEAVE.bind(
                     functools.partial(
-                        sync.leaves, storage.availability.reachable_nodes
+                        sync.leaves, storage.monitor.reachable_nodes
                     )
                 ),
                 messages.PROGRESS.bind(
@@ -294,12 +294,12 @@ class Agent:
                 routes.WIDEN_PLACEMENT.bind(widen),
                 routes.STATUS.bind(lambda request: self.status()),
                 routes.UNAVAILABLE.bind(
-                    lambda request: storage.availability.unavailable()
+                    lambda request: storage.monitor.unavailable()
                 ),
                 routes.REACHABLE.bind(
-                    lambda request: [*storage.availability.reachable_nodes()]
+                    lambda request: [*storage.monitor.reachable_nodes()]
                 ),
-                routes.SITE_VIEWS.bind(storage.availability.site_views),
+                routes.SITE_VIEWS.bind(storage.monitor.site_views),
                 routes.LINKS.bind(self.sync_service.links),
                 routes.REPLICA_PROGRESS.bind(
                     storage.cluster_progress.collect_progress
@@ -537,8 +537,8 @@ class Agent:
             prefetches_late=pulls.late_prefetches,
             pulling=pulls.oldest,
             under_replicated=dataclasses.replace(
-                storage.health.status(),
-                unavailable=len(storage.availability.unavailable()),
+                storage.monitor.under_replicated.status(),
+                unavailable=len(storage.monitor.unavailable()),
             ),
             drain=storage.drain.status(),
             transfers=self.transfers.traffic.state(),

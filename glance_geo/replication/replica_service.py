@@ -7,10 +7,9 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.sources import ReadPosition
 from glance_geo.core.transfer.priority import Priority
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
-from glance_geo.replication.placement.availability import AvailabilityMonitor
 from glance_geo.replication.placement.controller import PlacementController
 from glance_geo.replication.placement.drain import DrainController
-from glance_geo.replication.placement.health import ReplicaHealthMonitor
+from glance_geo.replication.placement.monitor import ReplicaMonitor
 from glance_geo.replication.replicas.chunk_backend import ChunkBackend
 from glance_geo.replication.replicas.glance_backend import (
     GlanceBackend,
@@ -48,8 +47,7 @@ class ReplicaService:
     :ivar chunks: manages the replicas in the chunk store
     :ivar placement: chooses the sites that store each image
     :ivar glance: manages the image data in site-local Glance stores
-    :ivar health: detects under-replicated images
-    :ivar availability: detects images without a reachable replica
+    :ivar monitor: detects unavailable and under-replicated images
     :ivar trash: measures the trash, and detects mass deletions
     :ivar watcher: notifies the other components of changed records
     :ivar drain: hands off all images before the site is switched off
@@ -101,17 +99,14 @@ class ReplicaService:
         self.glance = GlanceBackend(
             runtime, site, records, local_stores, contacts.heartbeat.is_leader
         )
-        self.health = ReplicaHealthMonitor(
-            runtime.clock, records, contacts.peers
-        )
-        self.availability = AvailabilityMonitor(runtime, records, contacts)
+        self.monitor = ReplicaMonitor(runtime, records, contacts)
         self.placement = PlacementController(
             runtime,
             contacts.leader_records,
             contacts.peers,
             contacts.heartbeat,
             sync,
-            self.health,
+            self.monitor,
         )
         self.trash = TrashMonitor(
             runtime.clock,
@@ -136,7 +131,7 @@ class ReplicaService:
                 UpdateEncoder(runtime.clock, site, transfers.encodings),
             ],
             ReportCompactor(runtime.clock, records, node),
-            [index, self.availability],
+            [index, self.monitor],
             sync.record_cache,
         )
         self.local_progress = LocalProgress(
@@ -149,7 +144,7 @@ class ReplicaService:
             self.local_progress,
             contacts.peers,
             contacts.nodes,
-            self.health,
+            self.monitor,
         )
         self.drain = DrainController(
             runtime,
@@ -160,7 +155,7 @@ class ReplicaService:
             DrainLeases(LeaseClient(runtime, site), site),
             sync,
             contacts.publisher,
-            self.availability.reachable_nodes,
+            self.monitor.reachable_nodes,
         )
 
     def start(self) -> None:
@@ -170,13 +165,13 @@ class ReplicaService:
         act on those changes, for example by downloading images.
         """
         self.watcher.start()
-        self.availability.task.start()
-        self.availability.probe_task.start()
+        self.monitor.task.start()
+        self.monitor.probe_task.start()
 
     def stop(self) -> None:
         """Stop the drain, replication, IPFS and verification workers."""
-        self.availability.probe_task.stop(0)
-        self.availability.task.stop()
+        self.monitor.probe_task.stop(0)
+        self.monitor.task.stop()
         self.drain.task.stop()
         self.watcher.stop()
         self.chunks.controller.stop()
@@ -216,4 +211,4 @@ class ReplicaService:
     @property
     def workers(self) -> Sequence[PeriodicTask]:
         """All background workers of the service, for status reporting."""
-        return [*self.watcher.workers, self.availability.task, self.drain.task]
+        return [*self.watcher.workers, self.monitor.task, self.drain.task]

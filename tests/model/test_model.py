@@ -21,7 +21,7 @@ from glance_geo.db.records import observed_clock
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.cluster.membership import nodes_at
-from glance_geo.replication.placement import availability
+from glance_geo.replication.placement import monitor
 from glance_geo.replication.placement.drain import DrainController
 from glance_geo.replication.sync import backlog
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -137,7 +137,7 @@ _ANY_UPLOAD_WINS = uploads, 'keep_first', lambda merged, _: merged
 _LATEST_VISIBILITY = resolution, 'resolve', _show_the_latest
 _NO_CONFLICTS = rows, 'conflicts', lambda *_: {}
 _NO_DISPLACEMENT = collisions, 'reconcile', _drop_displaced
-_SLOW_ALERTS = availability, '_GRACE_SECONDS', 600
+_SLOW_ALERTS = monitor, '_GRACE_SECONDS', 600
 _ALL_NODES_COUNT = retirement, 'lasting_nodes', lambda s, _: {*nodes_at(s)}
 _NO_TEST_WRITES = ChunkStore, 'probe', lambda _: None
 _HASTY_ALERTS = backlog, '_follow', lambda *_: backlog._Backlog({}, 1, -1e9)

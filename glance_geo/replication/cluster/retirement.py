@@ -90,6 +90,22 @@ def lasting_nodes(
     return {node for node in nodes if reachable is None or node in reachable}
 
 
+def keeping_sites(
+    records: RecordReader, replicas: safety.ImageReplicas
+) -> set[str]:
+    """Return the sites that have data of an image, and will keep it. A site
+    that may not store the image can evict it at any time.
+    """
+    info = replicas.image_info
+    placement = decisions.Placement(records, info)
+    sites = {
+        *map(replica_index.site_of, replicas.complete),
+        *(report.site for report in replicas.partial),
+        *(location.site for location in info.site_local),
+    } - decisions.deleting_edge_sites(records, info)
+    return {site for site in sites if not placement.denial(site)}
+
+
 class RemovalCheck:
     """Finds the images that may be lost with a site or one of its nodes.
 
@@ -124,15 +140,8 @@ class RemovalCheck:
         records, info = self._records, replicas.image_info
         if not (info.ready or info.trashed):
             return False
-        placement = decisions.Placement(records, info)
-        holders = {
-            *map(replica_index.site_of, replicas.complete),
-            *(report.site for report in replicas.partial),
-            *(location.site for location in info.site_local),
-        } - decisions.deleting_edge_sites(records, info)
-        # A site that may not store the image can evict it at any time.
         others = self._remaining[self._site].union(
-            *(self._remaining[s] for s in holders if not placement.denial(s))
+            *(self._remaining[s] for s in keeping_sites(records, replicas))
         )
         return safety.depends_on(
             replicas, self._leaving, others, self._lasting

@@ -33,8 +33,8 @@ from glance_geo.core.replicas.model import Replica, ReplicaState
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.replication.cluster import distances, membership
 from glance_geo.replication.cluster.peers import PeerTable
-from glance_geo.replication.placement.health import (
-    ReplicaHealthMonitor,
+from glance_geo.replication.placement.monitor import ReplicaMonitor
+from glance_geo.replication.placement.under_replication import (
     needs_several_sites,
 )
 from glance_geo.replication.replicas.watcher import ImageController
@@ -51,10 +51,9 @@ _DEBOUNCE_SECONDS = 0.5
 # all images, because the distances between sites change.
 _CHECK_SECONDS = 60.0
 _SWEEP_SECONDS = 600.0
-# Health checks are followed by a pause of this multiple of their duration.
-_HEALTH_PAUSE_FACTOR = 10
-# Number of images whose records are in memory at the same time.
+# Name under which the failure to place one image is reported.
 _STEP = 'Placement of image {}'
+# Number of images whose records are in memory at the same time.
 _BATCH_SIZE = 1000
 # Enough for a few policies at each of several hundred home sites.
 _INTERNED_SUMMARIES = 2048
@@ -270,7 +269,7 @@ class PlacementController(ImageController):
 
     :param records: record store that applies updates only while this node is
         its site's leader
-    :param health: tracks the under-replicated images; ``task`` runs its checks
+    :param monitor: counts the replicas of the images that this site coordinates
     """
 
     def __init__(
@@ -280,14 +279,14 @@ class PlacementController(ImageController):
         peers: PeerTable,
         leadership: Leadership,
         notifier: WriteNotifier,
-        health: ReplicaHealthMonitor,
+        monitor: ReplicaMonitor,
     ):
         self._clock = runtime.clock
         self._records = records
         self._peers = peers
         self._leadership = leadership
         self._notifier = notifier
-        self._health = health
+        self._monitor = monitor
         self._incidents = logs.Incidents(LOG, self._clock.monotonic)
         # Guards the updates of ``_summaries`` and ``_queue``.
         self._lock = threading.Lock()
@@ -300,12 +299,9 @@ class PlacementController(ImageController):
         self._sites: Mapping[str, Record] = {}
         self._topology: Mapping[str, tuple[str, bool] | None] = {}
         self._dead_sites: Mapping[str, float] = {}
-        # The unreachable sites as of the last health check.
-        self._unreachable = frozenset[str]()
         self._planner: _CachedPlanner | None = None
         self._prefetch_removals = 0
         self._check_at = self._sweep_at = -math.inf
-        self._health_at = self._clock.monotonic() + _CHECK_SECONDS
         self.task = runtime.task(
             'placement', self.reconcile, debounce=_DEBOUNCE_SECONDS
         )
@@ -332,10 +328,6 @@ class PlacementController(ImageController):
             needs_replica_set=is_multi_site and image_info.needs_replica_set,
             missing_since=None,
         )
-        if is_multi_site:
-            self._health.enqueue(image, after.home)
-        elif before.is_multi_site:
-            self._health.discard(image)
         if not after.needs_replica_set:
             self._exclusions.discard(image)
         if (
@@ -367,11 +359,10 @@ class PlacementController(ImageController):
 
     def report_changed(self, report: Replica | None) -> None:
         summary = self._summaries.get(report.image) if report else None
-        if not (report and summary and summary.is_multi_site):
-            return
-        self._health.enqueue(report.image, summary.home)
         if (
-            summary.needs_replica_set
+            report
+            and summary
+            and summary.needs_replica_set
             and report.pull
             and report.pull.state == ReplicaState.DOES_NOT_FIT
             and not report.pull.fill  # a required download could evict
@@ -421,11 +412,12 @@ class PlacementController(ImageController):
             return _CHECK_SECONDS
         if not (self._summaries or self._queue):
             self.task.errors.clear()
-            self._health.reset()
+            self._monitor.coordinate(None, {})
             return _CHECK_SECONDS
         now = self._clock.monotonic()
         is_check_due = now >= self._check_at
         self._observe_sites(is_check_due)
+        self._monitor.coordinate(self._coordination(), self._dead_sites)
         if is_check_due:
             self._check_at = now + _CHECK_SECONDS
             self.task.attempt('Checking placement', self._check)
@@ -435,10 +427,7 @@ class PlacementController(ImageController):
         self._prefetch_removals = 0
         while not self.task.stopping and (batch := self._dequeue_batch()):
             self._reconcile_batch(batch)
-        if now >= self._health_at:
-            self.task.attempt('Counting replicas', self._check_health)
-        next_check = min(self._check_at, self._health_at)
-        return max(0.0, next_check - self._clock.monotonic())
+        return max(0.0, self._check_at - self._clock.monotonic())
 
     def _stand_by(self) -> None:
         """Drop the pending work, and check everything after a takeover."""
@@ -446,7 +435,7 @@ class PlacementController(ImageController):
             self._queue.clear()
         self._reservations.clear()
         self.task.errors.clear()
-        self._health.reset()
+        self._monitor.coordinate(None, {})
         self._check_at = self._sweep_at = -math.inf
 
     def _check(self) -> None:
@@ -458,7 +447,8 @@ class PlacementController(ImageController):
             for image, summary in summaries.items()
             if summary.is_unconverged(now, monotonic_now)
         )
-        if backlogs := self._health.backlogs():
+        ignored = {self._peers.site, *self._dead_sites}
+        if backlogs := self._monitor.under_replicated.backlogs(ignored):
             self._execute(
                 plan.Observation(
                     self._cluster_state(),
@@ -484,32 +474,6 @@ class PlacementController(ImageController):
                 with self._lock:
                     if self._summaries.get(image) is summary:
                         del self._summaries[image]
-
-    def _check_health(self) -> None:
-        started_at = self._clock.monotonic()
-        self._health_at = started_at + _CHECK_SECONDS
-        coordination = self._coordination()
-        have_sites_changed = self._health.set_sites(
-            self._sites, self._dead_sites
-        )
-        # The substitute for a dead site depends on which others are reachable.
-        may_substitute_change = bool(self._dead_sites) and (
-            coordination.unreachable != self._unreachable
-        )
-        self._unreachable = coordination.unreachable
-        if have_sites_changed or may_substitute_change:
-            reachable = coordination.members - coordination.unreachable
-            for image, summary in dict(self._summaries).items():
-                if summary.is_multi_site and (
-                    have_sites_changed or summary.home not in reachable
-                ):
-                    self._health.enqueue(image, summary.home)
-        is_finished = self._health.check(coordination)
-        now = self._clock.monotonic()
-        self._health_at = now + max(
-            _HEALTH_PAUSE_FACTOR * (now - started_at),
-            _CHECK_SECONDS if is_finished else 0.0,
-        )
 
     def _reconcile_batch(self, batch: Collection[str]) -> None:
         for image in batch:
@@ -876,7 +840,7 @@ class PlacementController(ImageController):
             units.span(backlog.unfinished_seconds),
         )
         self._exclusions.add_stalled_site(backlog.site, backlog.images)
-        self._health.restart_stall_timer(backlog.site)
+        self._monitor.under_replicated.restart_stall_timer(backlog.site)
         self._enqueue(backlog.images)
 
     def _probe(self, site: str) -> None:

@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from tests.support.cloud.replicas import create_and_read
+from tests.support.cloud.replicas import create_and_read, metrics
 from tests.support.records.callers import ADMIN
 from tests.support.records.locations import FILE, location
 
@@ -125,6 +125,50 @@ def test_p8_a_site_local_store_counts_only_while_its_site_responds(cloud):
     nantes.start()
     assert drains(cloud, rennes)
     assert rennes.run('site', 'leave')['retired_by']
+
+
+@pytest.mark.parametrize('fault', ['site', 'node', 'drain'])
+def test_p9_a_replica_that_does_not_count_is_not_called_healthy(
+    make_cloud, fault
+):
+    names = ['rennes/a', 'rennes/b'] if fault == 'node' else ['rennes']
+    cloud = make_cloud('lyon', 'paris', *names)
+    lyon, paris, *rennes = cloud
+    lyon.restart(geo_store_size_limit=1)  # Lyon cannot take a replica.
+    cloud.sleep(30)
+    image = create_and_read(
+        cloud, paris, DATA, geo_policy='replicas'
+    )
+    (holder,) = cloud.wait_for(lambda: [n for n in rennes if n.has(image)])
+    cloud.sleep(80)
+    assert at_risk(paris) == {image: False}
+    assert not paris.status().under_replicated.images
+    if fault == 'drain':
+        holder.run('site', 'drain')
+        cloud.sync()
+    else:
+        holder.kill()
+    assert_refused(lyon, image, 'site', 'retire', 'paris')
+    assert at_risk(paris) == {image: True}
+    cloud.wait_for(lambda: paris.status().under_replicated.images, 620)
+    assert metrics(paris)['glance_geo_under_replicated_images'] == 1
+    shown = paris.attempt('image', 'show', image, format='table').text
+    assert '1 of 2 replicas are healthy' in shown
+    paris.clock_error = 3600
+    cloud.wait_for(lambda: '1 of 2 replicas' in paris.attempt('check').text)
+
+
+def test_p9_a_short_outage_is_reported_but_starts_no_repair(cloud):
+    paris, *others = cloud
+    image = create_and_read(cloud, paris, DATA, geo_policy='replicas')
+    (holder,) = cloud.wait_for(lambda: [n for n in others if n.has(image)])
+    cloud.sleep(80)
+    holder.kill()
+    cloud.wait_for(lambda: paris.status().under_replicated.images, 120)
+    cloud.sleep(130)
+    holder.start()
+    cloud.wait_for(lambda: not paris.status().under_replicated.images, 120)
+    assert [node for node in others if node.has(image)] == [holder]
 
 
 def test_a_partial_replica_does_not_keep_a_site_from_leaving(cloud):

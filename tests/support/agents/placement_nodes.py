@@ -2,11 +2,13 @@
 """A placement controller in simulated time, without an agent or a network."""
 
 import time
+import types
 
 from studylib.clock import Clock
 
+from glance_geo.core.status import NodeStatus
 from glance_geo.replication.placement.controller import PlacementController
-from glance_geo.replication.placement.health import ReplicaHealthMonitor
+from glance_geo.replication.placement.monitor import ReplicaMonitor
 from tests.support.agents.peers import peer_table
 from tests.support.agents.report_helpers import watch
 
@@ -36,13 +38,24 @@ class PlacementNode:
             peer.client.rtt = rtts.get(name)
         self.leads = True
         self.writes = 0
-        self.health = ReplicaHealthMonitor(self.clock, records, self.peers)
-        self.controller = PlacementController(
-            runtime, records, self.peers, self, self, self.health
+        node = f'{site}/{site}'
+        contacts = types.SimpleNamespace(
+            site=site,
+            node=node,
+            peers=self.peers,
+            node_statuses=lambda: {node: NodeStatus('leader', None)},
         )
-        self._watcher = watch(runtime, records, self.controller)
+        self.monitor = ReplicaMonitor(runtime, records, contacts)
+        self.health = self.monitor.under_replicated
+        self.controller = PlacementController(
+            runtime, records, self.peers, self, self, self.monitor
+        )
+        self._watcher = watch(
+            runtime, records, self.controller, indexes=[self.monitor]
+        )
         self._echo = runtime.task('watcher', self.watch, debounce=0.05)
         self.controller.task.start()
+        self.monitor.task.start()
 
     def is_leader(self):
         return self.leads
@@ -69,5 +82,5 @@ class PlacementNode:
         before = self.writes
         self.watch()
         self.simulation.run(seconds)
-        assert not self.controller.task.errors
+        assert not (self.controller.task.errors or self.monitor.task.errors)
         return self.writes - before

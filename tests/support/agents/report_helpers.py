@@ -21,7 +21,7 @@ def compact_reports(records, node):
         compactor.compact(upto)
 
 
-def watch(runtime, records, *controllers):
+def watch(runtime, records, *controllers, indexes=()):
     """Return a watcher for some controllers, which writes no index pages."""
     compactor = ReportCompactor(runtime.clock, records, '')
     return ImageWatcher(
@@ -29,6 +29,6 @@ def watch(runtime, records, *controllers):
         records,
         controllers,
         compactor,
-        [Catalogue(records)],
+        [Catalogue(records), *indexes],
         RecordCache(runtime.clock, records, records.site),
     )

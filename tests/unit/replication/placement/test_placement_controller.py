@@ -364,11 +364,11 @@ def test_p9_state_ends_with_the_image_and_the_site(world, other_zone):
     assert placer.health.status().images == 1
     world.change_site('lyon', retired={'by': 'paris', 'at': 1})
     world.delete(image)
-    placer.watch()
+    placer.follow(10)
     assert placer.health.status().images == 0
     placer.follow(2 * MINUTE)
     state = placer.controller
-    assert not (state._summaries or state._queue or placer.health._queue)
+    assert not (state._summaries or state._queue or placer.monitor._findings)
     assert not (state._exclusions._by_image or placer.health._stall_timers)
     assert 'lyon' not in state._reservations
     assert not any(each.by_image for each in state._reservations.values())

@@ -14,7 +14,10 @@ from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records.families import PREFETCHES
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
-from glance_geo.replication.placement.health import find_under_replication
+from glance_geo.replication.placement.under_replication import (
+    Members,
+    count_replicas,
+)
 from tests.support.agents.placement_nodes import MINUTE, PlacementNode
 from tests.support.records.markers import ID
 
@@ -52,6 +55,13 @@ def store_with_reports(chunk_counts, **properties):
     return records
 
 
+def find_shortfall(records, dead=()):
+    reachable = {NODES[site][0] for site in SITES if site not in dead}
+    members = Members(NODES, reachable, set(), dict.fromkeys(dead, 90_000.0))
+    image_info = read_image_info(records.get('image', ID))
+    return count_replicas(records, image_info, members, NOW).shortfall
+
+
 @given(
     reported=st.fixed_dictionaries(
         {site: st.sampled_from([None, 0, 3, 4]) for site in SITES}
@@ -72,17 +82,12 @@ def test_p9_too_few_healthy_replicas_are_under_replication(
         lambda _: {replica_set.FIELD: replica_set.to_document(decision)},
     )
     good = {site for site in SITES if reported[site] == 4} - absent
-    shortfall = find_under_replication(
-        records,
-        read_image_info(records.get('image', ID)),
-        NODES,
-        dict.fromkeys(absent, 90_000.0),
-        NOW,
-    )
+    shortfall = find_shortfall(records, absent)
     assert (shortfall is None) == (len(good) >= copies)
     if shortfall is not None:
         assert (shortfall.healthy, shortfall.required) == (len(good), copies)
-        assert shortfall.sites.keys() == {*SITES[:copies]} - good
+        lacking = {*SITES[:copies]} - good - absent
+        assert shortfall.sites.keys() == (lacking if good else set())
         assert shortfall.since <= NOW and shortfall.text()
 
 
@@ -93,9 +98,7 @@ def test_p9_other_sites_do_not_substitute_for_named_sites():
     report_replica(
         records, 'rennes', 3, {'state': 'failed', 'since': 7, 'error': 'x'}
     )
-    shortfall = find_under_replication(
-        records, read_image_info(records.get('image', ID)), NODES, {}, NOW
-    )
+    shortfall = find_shortfall(records)
     assert (shortfall.healthy, shortfall.required, shortfall.since) == (
         1,
         3,
@@ -109,9 +112,7 @@ def test_p7_a_reported_future_time_is_clamped_to_now():
     report_replica(
         records, 'rennes', 0, {'state': 'waiting', 'since': 1 << 57}
     )
-    shortfall = find_under_replication(
-        records, read_image_info(records.get('image', ID)), NODES, {}, NOW
-    )
+    shortfall = find_shortfall(records)
     assert shortfall.since == NOW
     assert shortfall.text()
 
@@ -131,14 +132,11 @@ def test_a_prefetch_counts_as_a_replica_only_when_complete():
             ),
         },
     )
-    shortfall = find_under_replication(
-        records, read_image_info(records.get('image', ID)), NODES, {}, NOW
-    )
+    shortfall = find_shortfall(records)
     assert shortfall.sites.keys() == {'rennes'}
     # Once complete, the prefetched replica counts like any other.
     report_replica(records, 'lyon', 4)
-    image_info = read_image_info(records.get('image', ID))
-    assert find_under_replication(records, image_info, NODES, {}, NOW) is None
+    assert find_shortfall(records) is None
 
 
 def test_a_site_without_space_for_an_image_is_not_excluded():
