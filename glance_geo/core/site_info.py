@@ -118,8 +118,3 @@ class SiteInfo:
             },
             **self.unknown,
         }
-
-    @property
-    def is_published(self) -> bool:
-        """False if the site has not described itself yet."""
-        return self != SiteInfo(role=self.role, zone=self.zone)

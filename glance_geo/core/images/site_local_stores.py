@@ -32,11 +32,6 @@ class SiteLocalLocation:
     field: str
     url: str
 
-    @property
-    def place(self) -> str:
-        """The site and the store, formatted for messages."""
-        return f'site {self.site} (store {self.store or "unknown"})'
-
 
 def site_local_locations(values: Mapping[str, Any]) -> list[SiteLocalLocation]:
     """Return an image's locations in stores that only one site can access.

@@ -444,8 +444,3 @@ class ReplicaMap:
             self._nodes_by_mask[mask],
             is_advisory,
         )
-
-    def complete_at(self, image: str) -> set[str]:
-        """Return the sites that have a complete replica of an image."""
-        replicas = self.replicas_of(self._images[image], is_advisory=True)
-        return set(map(replica_index.site_of, replicas.complete))

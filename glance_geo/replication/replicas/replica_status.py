@@ -8,7 +8,7 @@ import itertools
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from glance_geo.core.decisions import Placement
-from glance_geo.core.images.image_info import ImageInfo, read_image_info
+from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
 from glance_geo.core.replicas import lookup, progress
@@ -190,16 +190,6 @@ def _with_unknown_state(replica: ReplicaStatus) -> ReplicaStatus:
     return dataclasses.replace(
         replica, progress=dataclasses.replace(replica.progress, error=error)
     )
-
-
-def complete_at(records: RecordReader) -> dict[str, frozenset[str]]:
-    """Return image ID -> the sites that report a complete replica."""
-    images = [*map(read_image_info, records.list('image'))]
-    replicas = lookup.ReplicaMap(records, images, records.list('holding'))
-    return {
-        info.image: frozenset(replicas.complete_at(info.image))
-        for info in images
-    }
 
 
 def missing_at(

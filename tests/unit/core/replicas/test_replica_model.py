@@ -89,8 +89,8 @@ def test_a_site_description_encodes_to_the_stored_document(optional):
     records, document = RecordStore(MemoryBackend(), 'paris'), SITE | optional
     records.update('site', 'paris', lambda present: {'site': document})
     site_info = SiteInfo.from_record(records.get('site', 'paris'))
-    assert site_info.is_published and site_info.to_document() == document
+    assert site_info.to_document() == document
 
 
 def test_a_site_without_a_record_has_published_nothing():
-    assert not SiteInfo.from_record(None).is_published
+    assert SiteInfo.from_record(None) == SiteInfo()

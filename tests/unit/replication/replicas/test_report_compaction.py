@@ -387,12 +387,12 @@ def test_p8_withdrawal_affects_only_the_reporting_node(node):
     replica_map = lookup.ReplicaMap(
         node.log, [image_info], node.log.list('holding')
     )
-    assert replica_map.complete_at(image(1)) == {'paris'}
+    assert replica_map.replicas_of(image_info).complete
     other.withdraw(image(1))
     replica_map = lookup.ReplicaMap(
         node.log, [image_info], node.log.list('holding')
     )
-    assert replica_map.complete_at(image(1)) == frozenset()
+    assert not replica_map.replicas_of(image_info).complete
 
 
 @pytest.mark.long
