@@ -47,8 +47,7 @@ class StoreAdopt(output.Lister):
     )
     empty_message = 'No images need attention.'
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             '--from',
             dest='store',
@@ -88,7 +87,6 @@ class StoreAdopt(output.Lister):
             ('--all', 'Also list the images that need no attention'),
         ):
             parser.add_argument(flag, action='store_true', help=text)
-        return parser
 
     def take_action(self, parsed_args):
         if parsed_args.database and (

@@ -29,15 +29,13 @@ class Status(output.ShowOne):
 
     examples = ('status', 'status --long')
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             '--long',
             action='store_true',
             help='Also show the details of each problem, the certificate, and '
             'the maintenance of the chunk store',
         )
-        return parser
 
     def take_action(self, parsed_args):
         self._conf = self.app.configuration(with_glance=False)

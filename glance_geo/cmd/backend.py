@@ -23,8 +23,7 @@ class BackendVerify(output.Lister):
         'backend verify --max-latency 50',
     )
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             '--url',
             help='Test the database at this URL instead of the configured '
@@ -38,7 +37,6 @@ class BackendVerify(output.Lister):
             help='Fail if the median time of a request is longer than this '
             '(default: %(default)g)',
         )
-        return parser
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()

@@ -59,8 +59,7 @@ class _BackupCommand(output.ShowOne):
     data_help = ''
     path_help = 'Directory that holds the backup'
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             'directory', metavar='PATH', type=Path, help=self.path_help
         )
@@ -77,7 +76,6 @@ class _BackupCommand(output.ShowOne):
             'backend has its own backup tools, or if only the chunk store was '
             'lost.',
         )
-        return parser
 
     def _read_configuration(self, parsed_args):
         """Return the configuration, if it permits the chosen arguments."""
@@ -130,8 +128,8 @@ class BackupCreate(_BackupCommand):
         '"none" to rely on the replicas at other sites'
     )
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
+        super().add_arguments(parser)
         parser.add_argument(
             '--retention-days',
             type=int,
@@ -141,7 +139,6 @@ class BackupCreate(_BackupCommand):
             f'last value for this directory, or {DEFAULT_RETENTION_DAYS})',
         )
         confirmation.add_argument(parser)
-        return parser
 
     def _check_retention(self, parsed_args):
         days = parsed_args.retention_days
@@ -275,8 +272,7 @@ class BackupList(output.Lister):
     examples = ('backup list /mnt/backup/paris --deleted',)
     empty_message = 'The backup has no matching images.'
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             'directory',
             metavar='DIR',
@@ -288,7 +284,6 @@ class BackupList(output.Lister):
             action='store_true',
             help='List only images that were deleted before the last backup',
         )
-        return parser
 
     def take_action(self, parsed_args):
         backup = _select_with_metadata(parsed_args.directory)
@@ -382,8 +377,8 @@ class BackupRestore(_BackupCommand):
         'has it (default), or "none" to leave the chunk store unchanged'
     )
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
+        super().add_arguments(parser)
         parser.add_argument(
             '--dry-run',
             action='store_true',
@@ -404,7 +399,6 @@ class BackupRestore(_BackupCommand):
             'than once. "backup list" shows the IDs.',
         )
         confirmation.add_argument(parser)
-        return parser
 
     def _restore_images(self, conf, parsed_args):
         from glance_geo.assembly import image_restore

@@ -33,8 +33,7 @@ class CAInit(output.ShowOne):
         'ca init --dir ~/new-ca --replaces /etc/glance-geo',
     )
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             '--dir',
             required=True,
@@ -49,7 +48,6 @@ class CAInit(output.ShowOne):
             'old CA is lost, give the key directory of a trusted site. Sites '
             'trust both CAs until you run "ca finish".',
         )
-        return parser
 
     def take_action(self, parsed_args):
         old_ca_dir = parsed_args.replaces
@@ -78,8 +76,7 @@ class CABackup(output.ShowOne):
         'ca backup /mnt/backup/glance-geo-ca --ca-dir ~/glance-geo-ca',
     )
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             'directory',
             metavar='DIR',
@@ -93,7 +90,6 @@ class CABackup(output.ShowOne):
             help='Accept a directory on the file system of the CA, because '
             'you copy it to another machine yourself',
         )
-        return parser
 
     def take_action(self, parsed_args):
         copy = certificates.back_up_ca(
@@ -120,8 +116,8 @@ class SiteInit(confirmation.DestructiveCommand):
         'site init paris --ca-dir ca --dir keys --address paris.example.org',
     )
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
+        super().add_arguments(parser)
         parser.add_argument(
             'site',
             metavar='SITE',
@@ -158,7 +154,6 @@ class SiteInit(confirmation.DestructiveCommand):
             action='store_true',
             help='Replace existing key files in the output directory',
         )
-        return parser
 
     def describe_effect(self, parsed_args):
         if not parsed_args.overwrite:

@@ -39,10 +39,8 @@ class DestructiveCommand(output.ShowOne):
     def describe_effect(self, parsed_args):
         """Return the warning to confirm, or None if nothing is destroyed."""
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         add_argument(parser)
-        return parser
 
     def run(self, parsed_args):
         if effect := self.describe_effect(parsed_args):

@@ -60,8 +60,7 @@ class ConflictsList(output.Lister):
 class _RecordCommand(output.Command):
     """A command whose arguments identify an image or a namespace."""
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             'id',
             metavar='IMAGE',
@@ -74,7 +73,6 @@ class _RecordCommand(output.Command):
             default='image',
             help='Kind of record that has the conflict (default: %(default)s)',
         )
-        return parser
 
 
 def _resolve_record_id(records, parsed_args):
@@ -122,8 +120,8 @@ class ConflictsResolve(_RecordCommand, output.ShowOne):
 
     examples = ('conflicts resolve debian-13 min_ram --keep rennes',)
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
+        super().add_arguments(parser)
         parser.add_argument(
             'field',
             metavar='FIELD',
@@ -148,7 +146,6 @@ class ConflictsResolve(_RecordCommand, output.ShowOne):
             help='Set the field to a new value, written as JSON. The value '
             'null removes a property.',
         )
-        return parser
 
     def take_action(self, parsed_args):
         records = metadata.installed_data_api(self.app.configuration()).records

@@ -76,8 +76,7 @@ class _LocalityCommand(output.Lister):
 
     empty_message = 'No SQL statements are needed.'
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             '--regions',
             metavar='REGION,...',
@@ -97,7 +96,6 @@ class _LocalityCommand(output.Lister):
             help='Place a readable replica in every region, for use with the '
             'option sql_follower_reads',
         )
-        return parser
 
 
 class DBLocalityPlan(_LocalityCommand):

@@ -39,8 +39,7 @@ class SiteDrain(output.ShowOne):
 
     examples = ('site drain', 'site drain --cancel')
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             '--no-wait',
             action='store_true',
@@ -52,7 +51,6 @@ class SiteDrain(output.ShowOne):
             help='Cancel the drain and keep the site in service. Images that '
             'were already handed off remain at both sites.',
         )
-        return parser
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()

@@ -19,12 +19,10 @@ class ImageEvict(output.ShowOne):
 
     examples = ('image evict debian-13',)
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             'image', metavar='IMAGE', help='Name or ID of the image to evict'
         )
-        return parser
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()

@@ -236,8 +236,7 @@ class ImageShow(output.Lister):
     empty_message = 'No site has a replica of the image.'
     shows_elapsed = False
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             'image', metavar='IMAGE', help='Name or ID of the image to show'
         )
@@ -248,7 +247,6 @@ class ImageShow(output.Lister):
             'complete. On a terminal the table is redrawn. Otherwise each '
             'change is printed as one line, or with -f json as one object.',
         )
-        return parser
 
     def run(self, parsed_args):
         if not parsed_args.watch or (
@@ -345,8 +343,7 @@ class ImageList(output.Lister):
     examples = ('image list', 'image list --missing --site rennes')
     empty_message = 'No images found.'
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             '--missing',
             action='store_true',
@@ -375,7 +372,6 @@ class ImageList(output.Lister):
             help='List only active images that have had no complete replica '
             'at a reachable node for a minute',
         )
-        return parser
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()

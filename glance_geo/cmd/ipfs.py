@@ -23,8 +23,7 @@ class IPFSInit(output.ShowOne):
 
     examples = ('ipfs init --repo /var/lib/ipfs --new-swarm-key',)
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             '--repo',
             metavar='DIR',
@@ -93,7 +92,6 @@ class IPFSInit(output.ShowOne):
             metavar='PATH',
             help='Path of the Kubo executable (default: ipfs in $PATH)',
         )
-        return parser
 
     def take_action(self, parsed_args):
         node = ipfs_setup.make_private(_make_settings(parsed_args))

@@ -63,10 +63,8 @@ class KeysList(output.Lister):
     examples = ('keys list --ca-dir ~/glance-geo-ca',)
     empty_message = 'The CA has issued no certificates.'
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         add_ca_dir_argument(parser)
-        return parser
 
     def take_action(self, parsed_args):
         issued = certificates.list_certificates(Path(parsed_args.ca_dir))
@@ -88,8 +86,7 @@ class KeysRenew(output.Lister):
     examples = ('keys renew --ca-dir ~/glance-geo-ca --dir ./renewed paris',)
     empty_message = 'No certificates were renewed.'
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         add_ca_dir_argument(parser)
         add_days_argument(parser)
         add_role_argument(
@@ -128,7 +125,6 @@ class KeysRenew(output.Lister):
             help='Directory in which to create a subdirectory with the new '
             'files of each site',
         )
-        return parser
 
     def take_action(self, parsed_args):
         if parsed_args.role and (
@@ -170,15 +166,14 @@ class KeysRevoke(confirmation.DestructiveCommand):
 
     examples = ('keys revoke lyon',)
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
+        super().add_arguments(parser)
         parser.add_argument(
             'site',
             metavar='SITE',
             type=site_names.parse,
             help='Name of the site whose previous certificates to revoke',
         )
-        return parser
 
     def describe_effect(self, parsed_args):
         return (
@@ -204,8 +199,8 @@ class CAFinish(confirmation.DestructiveCommand):
 
     examples = ('ca finish --ca-dir ~/new-ca',)
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
+        super().add_arguments(parser)
         add_ca_dir_argument(parser)
         parser.add_argument(
             '--force',
@@ -213,7 +208,6 @@ class CAFinish(confirmation.DestructiveCommand):
             help='Remove the old CA even if some sites still use its '
             'certificates. Those sites will be rejected.',
         )
-        return parser
 
     def describe_effect(self, parsed_args):
         return (

@@ -27,8 +27,8 @@ class KeysRotate(confirmation.DestructiveCommand):
 
     examples = ('keys rotate --ca-dir ~/glance-geo-ca', 'keys rotate')
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
+        super().add_arguments(parser)
         parser.add_argument(
             '--ca-dir',
             metavar='DIR',
@@ -42,7 +42,6 @@ class KeysRotate(confirmation.DestructiveCommand):
             '--ca-dir. Anyone who has a key can set image locations for as '
             'long as a site accepts that key.',
         )
-        return parser
 
     def describe_effect(self, parsed_args):
         if not parsed_args.remove:

@@ -23,8 +23,7 @@ class MetadataMigrate(output.ShowOne):
 
     examples = ('metadata migrate --from mysql+pymysql://glance@db/glance',)
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             '--from',
             dest='source',
@@ -46,7 +45,6 @@ class MetadataMigrate(output.ShowOne):
             action='store_true',
             help='Compare the source with the target, and copy nothing',
         )
-        return parser
 
     def take_action(self, parsed_args):
         from glance_geo.operations import metadata as operations

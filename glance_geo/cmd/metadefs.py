@@ -21,15 +21,13 @@ class MetadefsLoad(output.ShowOne):
         'metadefs load --path /etc/glance-geo/metadefs',
     )
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             '--path',
             metavar='DIR',
             help='Directory of the *.json files to load (default: the value '
             "of Glance's option metadata_source_path)",
         )
-        return parser
 
     def take_action(self, parsed_args):
         from glance_geo.operations import metadefs

@@ -38,8 +38,8 @@ class NodeRemove(confirmation.DestructiveCommand):
 
     examples = ('node remove paris/b',)
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
+        super().add_arguments(parser)
         parser.add_argument(
             'node',
             metavar='NODE',
@@ -51,7 +51,6 @@ class NodeRemove(confirmation.DestructiveCommand):
             help='Remove the node even if it has image data that no other '
             'node has. That data is lost.',
         )
-        return parser
 
     def describe_effect(self, parsed_args):
         return (

@@ -178,7 +178,11 @@ class Command(command.Command):
         parser.formatter_class = _HelpFormatter
         use_plain_errors(parser)
         _hide_output_options(parser)
+        self.add_arguments(parser)
         return parser
+
+    def add_arguments(self, parser: Any) -> None:
+        """Add the command's own arguments to its parser."""
 
     def get_epilog(self) -> str:
         """Return the examples, which ``--help`` prints after the options.

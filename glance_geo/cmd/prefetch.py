@@ -140,8 +140,7 @@ class _PrefetchCommand(output.Lister):
 
     empty_message = 'No prefetch requests found.'
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             '--image',
             action='append',
@@ -170,7 +169,6 @@ class _PrefetchCommand(output.Lister):
             help='Select these sites: a comma-separated list of site names, '
             'or of patterns such as "eu-*" that match site and zone names',
         )
-        return parser
 
     def _connect(self):
         conf = self.app.configuration()
@@ -249,8 +247,8 @@ class Prefetch(_PrefetchCommand):
         'prefetch debian-13 --from-file /media/usb/debian-13.qcow2',
     )
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
+        super().add_arguments(parser)
         parser.add_argument(
             'images',
             metavar='IMAGE',
@@ -288,7 +286,6 @@ class Prefetch(_PrefetchCommand):
             'The command does not wait for an image that has no data '
             'yet, or whose data no site has.',
         )
-        return parser
 
     def take_action(self, parsed_args):
         self._connect()
@@ -389,14 +386,13 @@ class PrefetchCancel(_PrefetchCommand):
 
     examples = ('prefetch cancel --image ubuntu-26.04',)
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
+        super().add_arguments(parser)
         parser.add_argument(
             '--all',
             action='store_true',
             help='Cancel the prefetch requests for all images and sites',
         )
-        return parser
 
     def take_action(self, parsed_args):
         self._connect()

@@ -67,14 +67,13 @@ class QuarantineList(output.Lister):
 class _QuarantineEntryCommand(output.Command):
     """A command whose argument is one quarantine entry."""
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
+        super().add_arguments(parser)
         parser.add_argument(
             'id',
             metavar='ID',
             help='ID of the quarantine entry, as shown by "quarantine list"',
         )
-        return parser
 
 
 class QuarantineShow(_QuarantineEntryCommand, output.ShowOne):

@@ -59,8 +59,7 @@ class SiteRevert(output.Lister):
     empty_message = 'The site has no changes to revert.'
     shows_elapsed = False
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             'site',
             metavar='SITE',
@@ -87,7 +86,6 @@ class SiteRevert(output.Lister):
             'ran there',
         )
         confirmation.add_argument(parser)
-        return parser
 
     def take_action(self, parsed_args):
         conf, site = self.app.configuration(), parsed_args.site

@@ -84,8 +84,8 @@ class SiteRetire(confirmation.DestructiveCommand):
 
     examples = ('site retire lyon',)
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
+        super().add_arguments(parser)
         parser.add_argument(
             'site',
             metavar='SITE',
@@ -98,7 +98,6 @@ class SiteRetire(confirmation.DestructiveCommand):
             help='Retire the site even if it may have metadata writes or '
             'image data that no other site has. That data is lost.',
         )
-        return parser
 
     def describe_effect(self, parsed_args):
         return (
@@ -153,15 +152,13 @@ class SiteAdmit(output.ShowOne):
 
     examples = ('site admit lyon',)
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             'site',
             metavar='SITE',
             type=site_names.parse,
             help='Name of the retired site',
         )
-        return parser
 
     def take_action(self, parsed_args):
         conf, site = self.app.configuration(), parsed_args.site
@@ -188,8 +185,8 @@ class SiteSet(confirmation.DestructiveCommand):
 
     examples = ('site set lyon --zone eu-west',)
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
+        super().add_arguments(parser)
         parser.add_argument(
             'site',
             metavar='SITE',
@@ -201,7 +198,6 @@ class SiteSet(confirmation.DestructiveCommand):
             required=True,
             help='New zone of the site, or "" for no zone',
         )
-        return parser
 
     def describe_effect(self, parsed_args):
         return (
@@ -260,8 +256,8 @@ class SiteBootstrap(confirmation.DestructiveCommand):
         'site bootstrap --from nantes@192.0.2.3:9494',
     )
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
+        super().add_arguments(parser)
         parser.add_argument(
             '--from',
             dest='source',
@@ -280,7 +276,6 @@ class SiteBootstrap(confirmation.DestructiveCommand):
             'has (default: %(default)s). Its directory also needs temporary '
             'space for the downloaded metadata.',
         )
-        return parser
 
     def describe_effect(self, parsed_args):
         return (

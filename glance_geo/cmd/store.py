@@ -72,15 +72,13 @@ class StoreGC(output.ShowOne):
 
     examples = ('store gc', 'store gc --compact')
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             '--compact',
             action='store_true',
             help='Also rewrite the pack files that contain removed chunks, at '
             'full disk speed, to reclaim their space now',
         )
-        return parser
 
     def take_action(self, parsed_args):
         agent = AgentWithProgress(
@@ -152,8 +150,7 @@ class StoreCheck(output.Lister):
     examples = ('store check', 'store check --read-data 10% --repair')
     empty_message = 'No problems were found.'
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             '--read-data',
             nargs='?',
@@ -174,7 +171,6 @@ class StoreCheck(output.Lister):
             help='Download missing and damaged chunks from other sites, and '
             'rewrite damaged pack files',
         )
-        return parser
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
@@ -252,10 +248,8 @@ class StoreAccept(output.ShowOne):
 
     examples = ('store accept', 'store accept --yes')
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         confirmation.add_argument(parser)
-        return parser
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()

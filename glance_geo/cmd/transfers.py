@@ -72,14 +72,12 @@ class TransferList(output.Lister):
     examples = ('transfer list', 'transfer list --failed')
     empty_message = 'No downloads have failed.'
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             '--failed',
             action='store_true',
             help='List only downloads that failed or lack the free space',
         )
-        return parser
 
     def take_action(self, parsed_args):
         agent = local.local_agent(self.app.configuration(with_glance=False))
@@ -115,13 +113,11 @@ class TransferRetry(output.ShowOne):
 
     examples = ('transfer retry', 'transfer retry --image debian-13')
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             '--image',
             help='Retry only the download of this image (name or ID)',
         )
-        return parser
 
     def take_action(self, parsed_args):
         conf, image = self.app.configuration(), None
@@ -139,8 +135,7 @@ class _TransferCommand(output.Lister):
     verb = ''
     empty_message = 'No transfers are paused.'
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         selection = parser.add_mutually_exclusive_group()
         selection.add_argument(
             '--site',
@@ -151,7 +146,6 @@ class _TransferCommand(output.Lister):
             '--image',
             help=f'{self.verb} only transfers of this image (name or ID)',
         )
-        return parser
 
     def _find_image(self, name_or_id):
         return _find_image(self.app.configuration(), name_or_id)

@@ -87,14 +87,12 @@ class TrashRestore(output.ShowOne):
 
     examples = ('trash restore debian-13',)
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         parser.add_argument(
             'image',
             metavar='IMAGE',
             help='Name or ID of the deleted image, as shown by "trash list"',
         )
-        return parser
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
@@ -124,8 +122,7 @@ class TrashPurge(output.Lister):
     examples = ('trash purge debian-13', 'trash purge --all --yes')
     empty_message = 'The trash has no images that this site can purge.'
 
-    def get_parser(self, prog_name):
-        parser = super().get_parser(prog_name)
+    def add_arguments(self, parser):
         selection = parser.add_mutually_exclusive_group(required=True)
         selection.add_argument(
             'image',
@@ -139,7 +136,6 @@ class TrashPurge(output.Lister):
             help='Purge all images that this site is allowed to purge',
         )
         confirmation.add_argument(parser)
-        return parser
 
     def take_action(self, parsed_args):
         conf = self.app.configuration()
