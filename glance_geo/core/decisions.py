@@ -44,7 +44,7 @@ def is_core_site(records: RecordReader, site: str) -> bool:
     """Return True if a site's record shows that it is a core site."""
     try:
         record = records.get('site', site)
-    except (errors.RecordCorrupt, errors.RecordTooNew):
+    except errors.UNREADABLE_RECORD:
         return False
     return SiteInfo.from_record(record).role == Role.CORE
 
@@ -215,7 +215,7 @@ class Placement:
         try:
             alias = records.get('image', self._image_info.image)
             images = records.images_of(str(origin))
-        except (errors.RecordCorrupt, errors.RecordTooNew):
+        except errors.UNREADABLE_RECORD:
             return []  # Requests for chunks fail on the same records.
         if not (alias and alias.creation) or _is_original(records, alias):
             return []
@@ -293,7 +293,7 @@ class Placement:
             return state if isinstance(state, Record) else None
         try:
             return self._records.get('placement', self._image_info.image)
-        except (errors.RecordCorrupt, errors.RecordTooNew):
+        except errors.UNREADABLE_RECORD:
             return None
 
     def required_other_replicas(
@@ -345,7 +345,7 @@ class Placement:
             return ''
         try:
             return zone_of(self._records.get('site', site))
-        except (errors.RecordCorrupt, errors.RecordTooNew):
+        except errors.UNREADABLE_RECORD:
             return ''  # an unknown zone must not grant access
 
     def required_at(self, sites: Collection[str]) -> set[str]:

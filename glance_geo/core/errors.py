@@ -107,6 +107,10 @@ class RecordTooNew(GeoError):
     """
 
 
+UNREADABLE_RECORD = RecordCorrupt, RecordTooNew
+"""The errors that concern one record, and leave the others readable."""
+
+
 class RecordTooLarge(GeoError):
     """A write would make a metadata record exceed the size limit."""
 

@@ -85,7 +85,7 @@ def record_of(entry: QuarantineEntry) -> Record | None:
     """
     try:
         return None if entry.value is None else codec.decode(entry.value)
-    except (errors.RecordCorrupt, errors.RecordTooNew):
+    except errors.UNREADABLE_RECORD:
         return None
 
 

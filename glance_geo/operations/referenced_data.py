@@ -185,7 +185,7 @@ def has_image_record(records: RecordStore, image: str) -> bool:
     try:
         if records.images_of(image):
             return True
-    except (errors.RecordCorrupt, errors.RecordTooNew):
+    except errors.UNREADABLE_RECORD:
         return False
     return any(
         isinstance(record, Record)

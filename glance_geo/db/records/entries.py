@@ -126,7 +126,7 @@ class RecordEntries:
         """
         try:
             record = self.state(key, entry)
-        except (errors.RecordCorrupt, errors.RecordTooNew) as error:
+        except errors.UNREADABLE_RECORD as error:
             raise type(error)(
                 f'{describe_record(key).replace("/", " ", 1)}: {error}'
             ) from error
@@ -269,7 +269,7 @@ class RecordEntries:
                 record = self.read(key, entry)
                 if not record.is_marker:
                     yield record
-            except (errors.RecordCorrupt, errors.RecordTooNew) as error:
+            except errors.UNREADABLE_RECORD as error:
                 self.note_unreadable(key, str(error))
 
     def get_keys(self, keys: Sequence[str]) -> Iterator[Record]:

@@ -71,7 +71,7 @@ def _identify(
         return f'None {key} '.encode() + value, b''
     try:
         record = codec.decode(value)
-    except (errors.RecordCorrupt, errors.RecordTooNew):
+    except errors.UNREADABLE_RECORD:
         return f'{peer} {key} {reason if value else ""}'.encode(), b''
     # A copy in a newer format needs another remedy: an upgrade.
     return f'{key} {bool(record.sealed)}'.encode(), digests.digest(record)
@@ -242,7 +242,7 @@ class QuarantineStore:
     def _was_received(self, entry: QuarantineEntry) -> bool:
         try:
             record = codec.decode(entry.value or b'')
-        except (errors.RecordCorrupt, errors.RecordTooNew):
+        except errors.UNREADABLE_RECORD:
             return False
         return validation.is_key(record.key) and includes(
             self._seen_at(record.key), record.seen

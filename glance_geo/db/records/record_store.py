@@ -662,7 +662,7 @@ class RecordStore(RecordEntries):
             return None
         try:
             return self.state(key, entry)
-        except (errors.RecordCorrupt, errors.RecordTooNew) as error:
+        except errors.UNREADABLE_RECORD as error:
             for value in entry.values:
                 self.quarantine.add(DAMAGED, key, str(error), value)
             return None

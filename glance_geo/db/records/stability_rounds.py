@@ -119,7 +119,7 @@ class StabilityTracker:
         """
         try:
             return {self._site, *self._members()}
-        except (errors.RecordCorrupt, errors.RecordTooNew) as error:
+        except errors.UNREADABLE_RECORD as error:
             INCIDENTS.failed(
                 'Listing the member sites for tombstone garbage collection',
                 error,
@@ -324,7 +324,7 @@ class StabilityTracker:
         """
         try:
             return list(self._records.sites())
-        except (errors.RecordCorrupt, errors.RecordTooNew) as error:
+        except errors.UNREADABLE_RECORD as error:
             INCIDENTS.failed(
                 'Reading the site records to remove unused writer IDs',
                 error,

@@ -405,7 +405,7 @@ class NumberingWriter:
                 return
             try:
                 record = codec.decode(entry.values[0], entry.stamp)
-            except (errors.RecordCorrupt, errors.RecordTooNew) as error:
+            except errors.UNREADABLE_RECORD as error:
                 LOG.error(
                     'Cannot prepare record %s for replication after the '
                     'metadata was restored: %s',

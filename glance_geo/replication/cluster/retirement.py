@@ -181,7 +181,7 @@ def find_sole_replicas(
             for info in images
             if removal.may_lose(replicas_of(info))
         )
-    except (errors.RecordCorrupt, errors.RecordTooNew) as error:
+    except errors.UNREADABLE_RECORD as error:
         raise errors.PeerRefused(
             f'cannot determine which images would be lost with {name}: '
             f'{error}. If another site has that record, run "glance-geo '

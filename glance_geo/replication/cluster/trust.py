@@ -416,7 +416,7 @@ class Admission:
         reached: Mapping[str, Address] = {}
         try:
             site_records = list(self._records.sites())
-        except (errors.RecordCorrupt, errors.RecordTooNew):
+        except errors.UNREADABLE_RECORD:
             # The list of an unreadable record is unknown, so keep trusting all
             # sites that were trusted before.
             site_records, before = (

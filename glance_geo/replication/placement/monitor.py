@@ -202,7 +202,7 @@ class ReplicaMonitor:
         """
         try:
             record = self._records.get('image', image)
-        except (errors.RecordCorrupt, errors.RecordTooNew):
+        except errors.UNREADABLE_RECORD:
             return None
         if not (
             record and needs_several_sites(info := read_image_info(record))
@@ -424,7 +424,7 @@ class ReplicaMonitor:
             if may_count and self._counts(image, finding):
                 return finding._replace(count=self._count(info))
             return finding
-        except (errors.RecordCorrupt, errors.RecordTooNew):
+        except errors.UNREADABLE_RECORD:
             return None
 
     def _count(self, info: ImageInfo) -> ReplicaCount | None:

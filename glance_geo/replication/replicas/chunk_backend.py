@@ -284,7 +284,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
             self.evictor.track_shard(image_info)
             for name in image_info.names:
                 self.collector.update_evictable(name)
-        except (errors.RecordCorrupt, errors.RecordTooNew) as error:
+        except errors.UNREADABLE_RECORD as error:
             # Another record that the image's locations refer to is unreadable.
             self._incidents.failed(
                 f'Replica update of image {image_info.image}', error

@@ -160,7 +160,7 @@ class ReplicaController:
     ) -> float | None:
         try:
             observed = self._observe(image, image_info)
-        except (errors.RecordCorrupt, errors.RecordTooNew):
+        except errors.UNREADABLE_RECORD:
             return None  # already logged; a repair changes the record
         replica_plan = plan.plan_replica(observed)
         failure = None

@@ -69,7 +69,6 @@ _UNFREEABLE_ENTRIES = 10_000
 # How long a run asks for leases before it purges the trash early instead. An
 # upload may be waiting, and the other sites may be unreachable.
 _LEASE_SECONDS = 5.0
-_UNREADABLE = errors.RecordCorrupt, errors.RecordTooNew
 
 
 @dataclasses.dataclass
@@ -179,7 +178,7 @@ class Evictor:
         for image in [None] if images is None else images:
             # Keep the data of an image whose record is unreadable.
             for replica in self._store.cached_replicas(image):
-                with contextlib.suppress(*_UNREADABLE):
+                with contextlib.suppress(*errors.UNREADABLE_RECORD):
                     if kind := self._classify(
                         replica.image, replica.manifest, unfit
                     ):
@@ -188,7 +187,7 @@ class Evictor:
                         )
             for name in [*self._in_trash] if image is None else [image]:
                 if name in self._in_trash:
-                    with contextlib.suppress(*_UNREADABLE):
+                    with contextlib.suppress(*errors.UNREADABLE_RECORD):
                         yield from self._trash_candidates(name)
 
     def _classify(

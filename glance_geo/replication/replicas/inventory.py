@@ -616,7 +616,7 @@ class ReplicaInventory:
     def _report_change(self, image: str, manifest: bytes) -> None:
         try:
             image_info = decisions.find_image(self._records, image, manifest)
-        except (errors.RecordCorrupt, errors.RecordTooNew):
+        except errors.UNREADABLE_RECORD:
             return  # already logged; must not block other images
         if image_info is not None:
             self.report(image_info, manifest)
@@ -630,7 +630,7 @@ class ReplicaInventory:
         """
         try:
             record = self._records.get('image', image)
-        except (errors.RecordCorrupt, errors.RecordTooNew):
+        except errors.UNREADABLE_RECORD:
             return  # already logged; must not block other images
         if record and read_stored_image(self._records, record).deleted:
             self.withdraw(image)
@@ -651,7 +651,7 @@ class ReplicaInventory:
             image, manifest = key[:-NAME_BYTES].decode(), key[-NAME_BYTES:]
             try:
                 record = self._records.get('image', image)
-            except (errors.RecordCorrupt, errors.RecordTooNew):
+            except errors.UNREADABLE_RECORD:
                 continue  # already logged; must not block other images
             image_info = (
                 None
@@ -720,7 +720,7 @@ class ReplicaInventory:
         """
         try:
             return self._records.images_of(name)
-        except (errors.RecordCorrupt, errors.RecordTooNew):
+        except errors.UNREADABLE_RECORD:
             return ()  # already logged; must not block other images
 
     # -- damage -----------------------------------------------------------
@@ -754,9 +754,7 @@ class ReplicaInventory:
         self._damage_rechecks = pending[_DAMAGE_RECHECKS:]
         for replica in pending[:_DAMAGE_RECHECKS]:
             # An unreadable record is no evidence that the damage has ended.
-            with contextlib.suppress(
-                errors.RecordCorrupt, errors.RecordTooNew
-            ):
+            with contextlib.suppress(*errors.UNREADABLE_RECORD):
                 if not self._is_still_damaged(*replica):
                     with self._lock:
                         self._damaged.pop(replica, None)

@@ -346,9 +346,7 @@ class PinBackend(ReplicaBackend):
         listing = self._list_pins(0.0)
         for name in listing.references.keys() | listing.unpin_requests.keys():
             # An unreadable record may still list the file, so keep the pin.
-            with contextlib.suppress(
-                errors.RecordCorrupt, errors.RecordTooNew
-            ):
+            with contextlib.suppress(*errors.UNREADABLE_RECORD):
                 self._release_obsolete(name, listing)
         lost = set(self._pins.repair())
         changed, self._lost = lost ^ self._lost, lost

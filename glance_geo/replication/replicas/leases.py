@@ -241,7 +241,7 @@ class LeaseManager:
     def _find_image(self, image: str, manifest: bytes) -> ImageInfo | None:
         try:
             return find_by_manifest(self._records, image, manifest)
-        except (errors.RecordCorrupt, errors.RecordTooNew):
+        except errors.UNREADABLE_RECORD:
             return None
 
     def _stored_names(self, image: str, manifest: bytes) -> frozenset[str]:

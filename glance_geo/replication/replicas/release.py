@@ -167,7 +167,7 @@ class Releaser:
         for name in names:
             try:
                 self.release(name)
-            except (errors.RecordCorrupt, errors.RecordTooNew) as error:
+            except errors.UNREADABLE_RECORD as error:
                 # The record may still list the data, so keep it.
                 LOG.debug(
                     'Cannot check image %s for obsolete data: %s', name, error

@@ -121,9 +121,7 @@ def fetch(
     def counted() -> Iterator[bytes]:
         nonlocal done, readable, size
         for frame in _pages(clock, paging):
-            with contextlib.suppress(
-                errors.RecordCorrupt, errors.RecordTooNew
-            ):
+            with contextlib.suppress(*errors.UNREADABLE_RECORD):
                 readable += isinstance(codec.decode_frame(frame), Record)
             done += 1
             size += len(frame)

@@ -249,7 +249,7 @@ def prune_siblings(
         kind, _, id = key.partition('/')
         try:
             record = records.get(kind, id)
-        except (errors.RecordCorrupt, errors.RecordTooNew):
+        except errors.UNREADABLE_RECORD:
             continue
         size = 0 if record is None else len(codec.encode(record.content))
         if record is None or size <= codec.MAX_RECORD_BYTES:

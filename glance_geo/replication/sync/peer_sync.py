@@ -511,7 +511,7 @@ class PeerSync:
     def _is_retired(self, site: str) -> bool:
         try:
             return bool(membership.retired(self._records.get('site', site)))
-        except (errors.RecordCorrupt, errors.RecordTooNew):
+        except errors.UNREADABLE_RECORD:
             return False  # the peer may have a readable copy
 
     def _synchronize(self) -> None:
