@@ -124,26 +124,29 @@ def depends_on(
 ) -> bool:
     """Return True if removing some nodes may lose an image.
 
+    That is the case if the reachable remaining nodes cannot supply the image,
+    and the leaving nodes have its data, or may have it.
+
     :param leaving: names of the nodes to remove
     :param others: the other nodes that may store the image
     :param reachable: the nodes that respond, and are not about to leave
     """
-    image_info = replicas.image_info
     if find_sources(replicas, others & reachable).is_safe:
         return False
+    image_info = replicas.image_info
     partial = [report for report in replicas.partial if report.node in leaving]
-    if find_sources(replicas, leaving).is_safe or any(
-        r.shard_layout for r in partial
-    ):
-        return (
-            not image_info.trashed
-            or find_sources(replicas, leaving | others).is_safe
-        )
-    # A missing report proves nothing, because glance-api accepts uploads while
-    # the agent is down. The data of a deleted image may have been purged.
-    is_home = image_info.home in set(map(site_of, leaving))
+    has_shard = any(report.shard_layout for report in partial)
+    has_data = has_shard or find_sources(replicas, leaving).is_safe
+    if image_info.trashed:
+        # A purge may have begun, and an incomplete image cannot be restored.
+        return has_data and find_sources(replicas, leaving | others).is_safe
+    if has_data:
+        return True
+    # The nodes may have more than they reported, because glance-api accepts
+    # uploads while the agent is down. Assume so if no other node has the data.
+    is_home = image_info.home in map(site_of, leaving)
+    may_have_upload = is_home and (image_info.locations or image_info.files)
     return (
-        bool(partial or is_home and (image_info.locations or image_info.files))
-        and not image_info.trashed
+        bool(partial or may_have_upload)
         and not find_sources(replicas, others).is_safe
     )
