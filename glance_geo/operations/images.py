@@ -13,7 +13,7 @@ from glance_geo.core.images.image_info import ImageInfo, read_image_info
 from glance_geo.core.interfaces.agent import AgentCalls
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement import policy
-from glance_geo.core.records import codec, replica_index
+from glance_geo.core.records import codec
 from glance_geo.core.records.record import Record
 from glance_geo.core.replicas import lookup, safety
 from glance_geo.core.replicas.model import (
@@ -23,6 +23,7 @@ from glance_geo.core.replicas.model import (
     decode_reports,
 )
 from glance_geo.core.replicas.progress import Progress
+from glance_geo.core.topology import site_of
 from glance_geo.replication.cluster import membership, retirement
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.replica_status import ReplicaStatus
@@ -316,7 +317,7 @@ class _ImageSummarizer:
         self, replicas: safety.ImageReplicas, is_prefetched: bool
     ) -> ImageSummary:
         image_info = replicas.image_info
-        sites = set(map(replica_index.site_of, replicas.complete))
+        sites = set(map(site_of, replicas.complete))
         complete_at = {
             *sites,
             *(location.site for location in image_info.site_local),

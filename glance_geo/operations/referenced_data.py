@@ -23,6 +23,7 @@ from glance_geo.core.records.record import Record
 from glance_geo.core.records.replica_index import IPFS_SUFFIX
 from glance_geo.core.replicas import lookup
 from glance_geo.core.replicas.lookup import live_reports
+from glance_geo.core.topology import site_of
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.store.chunks.check import ExpectedReplica
 from glance_geo.store.chunks.rebuild import ListedLocation
@@ -111,8 +112,7 @@ def _reporting_nodes(records: RecordReader, site: str) -> set[str]:
     return {
         owner
         for owner in owners
-        if replica_index.site_of(owner) == site
-        and not owner.endswith(IPFS_SUFFIX)
+        if site_of(owner) == site and not owner.endswith(IPFS_SUFFIX)
     }
 
 

@@ -144,7 +144,7 @@ class ReplicaService:
             self.local_progress,
             contacts.peers,
             contacts.nodes,
-            self.monitor,
+            self.monitor.describe_missing,
         )
         self.drain = DrainController(
             runtime,

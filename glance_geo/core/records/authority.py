@@ -25,6 +25,7 @@ from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolve, resolved_values
 from glance_geo.core.roles import Role
+from glance_geo.core.topology import site_of
 
 PURGED = 'purged'
 """Field of a deleted image that a core site has removed from the trash."""
@@ -88,7 +89,7 @@ def record_denial(record: Record, site: str) -> str | None:
     if record.kind == 'site':
         subject = record.id
     elif record.kind == 'holding':
-        subject = replica_index.site_of(replica_index.owner_of(record.id))
+        subject = site_of(replica_index.owner_of(record.id))
     else:
         return None
     if subject == site:

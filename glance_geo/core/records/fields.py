@@ -27,7 +27,7 @@ from glance_geo.core.records.families import (
 )
 from glance_geo.core.records.record import Dot, Record
 from glance_geo.core.records.site_properties import site_of_field
-from glance_geo.core.topology import incarnation_site
+from glance_geo.core.topology import incarnation_site, site_of
 
 SITES_MAXIMUM = 4096
 NAME = re.compile(r'[^\x00-\x1f\x7f]{1,255}')
@@ -499,7 +499,7 @@ def exclusive_writer(record: Record, name: str, value: Any) -> str | None:
         reporting_site: str | None = value['site']
         return reporting_site if value['total'] or value['here'] else None
     if record.kind == 'holding' and name == replica_index.FIELD and value:
-        return replica_index.site_of(replica_index.owner_of(record.id))
+        return site_of(replica_index.owner_of(record.id))
     if record.kind == 'image' and LOCATIONS.has(name):
         location_site: str | None = value['site']
         return location_site

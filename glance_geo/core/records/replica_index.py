@@ -28,7 +28,7 @@ from typing import Any
 
 from glance_geo.core.records.record import Context, Record, includes
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.core.topology import incarnation_site
+from glance_geo.core.topology import incarnation_site, site_of
 
 FIELD = 'holdings'
 """Field that makes a record of the kind ``holding`` an index page."""
@@ -198,11 +198,6 @@ def page_prefix(id: str) -> str:
     :param id: record ID of the page
     """
     return id.rpartition('.')[2]
-
-
-def site_of(owner: str) -> str:
-    """Return the site name in a node name of the form ``site/node``."""
-    return owner.partition('/')[0]
 
 
 # -- reading ------------------------------------------------------------------

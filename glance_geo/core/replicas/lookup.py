@@ -33,7 +33,7 @@ from glance_geo.core.records.replica_index import (
 from glance_geo.core.replicas.model import Replica
 from glance_geo.core.replicas.safety import ImageReplicas, find_sources
 from glance_geo.core.site_info import SiteInfo
-from glance_geo.core.topology import NodeName, node_name
+from glance_geo.core.topology import NodeName, node_name, site_of
 
 
 @dataclasses.dataclass(frozen=True)
@@ -307,7 +307,7 @@ def report_from_page(
     """
     return Replica(
         image,
-        replica_index.site_of(owner),
+        site_of(owner),
         NodeName(owner.removesuffix(IPFS_SUFFIX)),
         manifest,
         present_chunks=1,

@@ -13,8 +13,8 @@ from typing import NamedTuple
 from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.placement import shards
 from glance_geo.core.placement.replica_set import ReplicaSet
-from glance_geo.core.records.replica_index import site_of
 from glance_geo.core.replicas.model import Replica
+from glance_geo.core.topology import site_of
 
 
 @dataclasses.dataclass(frozen=True)
@@ -144,7 +144,7 @@ def depends_on(
         return True
     # The nodes may have more than they reported, because glance-api accepts
     # uploads while the agent is down. Assume so if no other node has the data.
-    is_home = image_info.home in map(site_of, leaving)
+    is_home = image_info.home in set(map(site_of, leaving))
     may_have_upload = is_home and (image_info.locations or image_info.files)
     return (
         bool(partial or may_have_upload)

@@ -17,6 +17,7 @@ from glance_geo.core.records import (
 from glance_geo.core.records.quarantine import DROPPED
 from glance_geo.core.records.record import Creation, Record
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.topology import site_of
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.entries import UNREADABLE, RecordEntries
 from glance_geo.db.records.local_state import wall_ms
@@ -115,7 +116,7 @@ class RecordCollector:
         """
         if record.kind != 'holding':
             return False
-        site = replica_index.site_of(replica_index.owner_of(record.id))
+        site = site_of(replica_index.owner_of(record.id))
         return any(
             bool(resolved_values(site_record).get('retired'))
             for site_record in self._records.stored_states([f'site/{site}'])

@@ -26,7 +26,7 @@ from glance_geo.core.records.resolution import (
 )
 from glance_geo.core.replicas import lookup, safety
 from glance_geo.core.replicas.model import Replica
-from glance_geo.core.topology import pruned_key
+from glance_geo.core.topology import pruned_key, site_of
 from glance_geo.core.user_messages import describe_name, shorten
 from glance_geo.replication.cluster.membership import (
     leaving,
@@ -99,7 +99,7 @@ def keeping_sites(
     info = replicas.image_info
     placement = decisions.Placement(records, info)
     sites = {
-        *map(replica_index.site_of, replicas.complete),
+        *map(site_of, replicas.complete),
         *(report.site for report in replicas.partial),
         *(location.site for location in info.site_local),
     } - decisions.deleting_edge_sites(records, info)
@@ -122,14 +122,14 @@ class RemovalCheck:
         reachable: Set[str] | None,
     ):
         self._records = records
-        self._site = site = replica_index.site_of(name)
+        self._site = site = site_of(name)
         record = next((each for each in sites if each.id == site), None)
         own: set[str] = {*nodes_of(record, site)}
         self._leaving = own if name == site else {name}
         self._remaining = collections.defaultdict[str, set[str]](set)
         members = nodes_at(each for each in sites if not retired(each))
         for node in {*members} - self._leaving:
-            self._remaining[replica_index.site_of(node)].add(node)
+            self._remaining[site_of(node)].add(node)
         # The removal of a node does not change the standing of its site.
         self._lasting = lasting_nodes(sites, reachable) | (
             own & (reachable or set())
@@ -350,7 +350,7 @@ def _is_held_by(record: Record, of: str, name: str) -> bool:
             for report in lookup.live_reports([record])
         )
     if of == 'site':
-        return replica_index.site_of(page.owner) == name
+        return site_of(page.owner) == name
     return page.owner.removesuffix(replica_index.IPFS_SUFFIX) == name
 
 

@@ -8,9 +8,9 @@ from typing import NamedTuple
 from glance_geo.core.images.image_info import ImageInfo
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.replica_index import site_of
 from glance_geo.core.replicas import lookup
 from glance_geo.core.replicas.safety import find_sources
+from glance_geo.core.topology import site_of
 from glance_geo.replication.cluster import membership
 
 

@@ -269,7 +269,7 @@ class PlacementController(ImageController):
 
     :param records: record store that applies updates only while this node is
         its site's leader
-    :param monitor: counts the replicas of the images that this site coordinates
+    :param monitor: counts the replicas of this site's images
     """
 
     def __init__(

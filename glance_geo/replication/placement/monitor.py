@@ -30,11 +30,10 @@ from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.core.placement.plan import Coordination
 from glance_geo.core.records import replica_index
 from glance_geo.core.records.record import Record
-from glance_geo.core.records.replica_index import site_of
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas import lookup, safety
 from glance_geo.core.site_info import SiteInfo
-from glance_geo.core.topology import NodeName
+from glance_geo.core.topology import NodeName, site_of
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.peer_directory import PeerDirectory
 from glance_geo.replication.placement.under_replication import (
@@ -98,7 +97,7 @@ class _Finding(NamedTuple):
     :ivar availability: None if the image has no data, or no holder is known
     :ivar updated_at: identifies the version of the image that was examined
     :ivar is_multi_site: the image's policy asks for replicas
-    :ivar count: None unless this node counts the image's replicas
+    :ivar replicas: None unless this node counts the image's replicas
     """
 
     holders: frozenset[str] | None = None
@@ -106,11 +105,11 @@ class _Finding(NamedTuple):
     home: str | None = None
     updated_at: int | None = None
     is_multi_site: bool = False
-    count: ReplicaCount | None = None
+    replicas: ReplicaCount | None = None
 
     def depends_on(self, nodes: set[str]) -> bool:
         """Return True if a change at some nodes can alter the finding."""
-        holders, count = self.holders, self.count
+        holders, count = self.holders, self.replicas
         if count and (count.shortfall or count.nodes & nodes):
             return True
         return holders is not None and (not holders or bool(holders & nodes))
@@ -146,7 +145,7 @@ class ReplicaMonitor:
         self._coordination: Coordination | None = None
         self._dead_sites: Mapping[str, float] = {}
         # The inputs of the current findings.
-        self._examined_coordination = self._coordination
+        self._examined_coordination: Coordination | None = None
         self._examined_sites = self._sites.copy()
         self._members = Members({}, set(), set(), {})
         self._routes: Routes = {}
@@ -366,8 +365,8 @@ class ReplicaMonitor:
         return [
             image
             for image, finding in self._findings.items()
-            if self._counts(image, finding) != bool(finding.count)
-            or (finding.count and must_recount)
+            if self._counts(image, finding) != bool(finding.replicas)
+            or (finding.replicas and must_recount)
         ]
 
     def _counts(self, image: str, finding: _Finding) -> bool:
@@ -422,7 +421,7 @@ class ReplicaMonitor:
                 is_multi_site=needs_several_sites(info),
             )
             if may_count and self._counts(image, finding):
-                return finding._replace(count=self._count(info))
+                return finding._replace(replicas=self._count(info))
             return finding
         except errors.UNREADABLE_RECORD:
             return None
@@ -437,7 +436,7 @@ class ReplicaMonitor:
             # The availability is known, so only the count waits for a retry.
             with self._lock:
                 self._changed_images.add(info.image)
-            return self._findings.get(info.image, _Finding()).count
+            return self._findings.get(info.image, _Finding()).replicas
         finally:
             self._counting_seconds += self._clock.monotonic() - started_at
         return count._replace(nodes=self._shared(count.nodes))
@@ -511,7 +510,7 @@ class ReplicaMonitor:
 
     def _track(self, image: str, finding: _Finding | None) -> None:
         holders = finding.holders if finding else None
-        count = finding.count if finding else None
+        count = finding.replicas if finding else None
         self.under_replicated.update(image, count)
         if finding is None:
             self._findings.pop(image, None)

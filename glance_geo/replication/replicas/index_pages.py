@@ -21,7 +21,7 @@ from glance_geo.core.records.vectors import Vector
 from glance_geo.core.replicas import report_compaction
 from glance_geo.core.replicas.lookup import report_from_page
 from glance_geo.core.replicas.model import Replica
-from glance_geo.core.topology import incarnation_site
+from glance_geo.core.topology import incarnation_site, site_of
 from glance_geo.replication.runtime.clock import Clock
 
 # A page has several kilobytes and each write reaches all sites. So it is
@@ -402,7 +402,7 @@ def _site_vector(owner: str, upto: Context) -> Context:
     """Return the entries of a version vector that belong to the owner's
     site.
     """
-    site = replica_index.site_of(owner)
+    site = site_of(owner)
     return Vector(
         {
             name: number

@@ -10,8 +10,8 @@ import dataclasses
 import functools
 import math
 import threading
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Protocol
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
 
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
@@ -68,13 +68,6 @@ class _Poll:
     due: float = -math.inf
 
 
-class ReplicaHealth(Protocol):
-    """Compares an image's healthy replicas with its placement policy."""
-
-    def describe_missing(self, image: str) -> str | None:
-        """Return one line on an image's missing replicas, or None."""
-
-
 class ClusterProgress:
     """Polls other agents for the live download progress of an image.
 
@@ -83,6 +76,7 @@ class ClusterProgress:
     :param local_progress: the progress at this node
     :param peers: the other sites, with their reachability
     :param nodes: clients for the other nodes of this site
+    :param describe_missing: returns one line on an image's missing replicas
     """
 
     def __init__(
@@ -93,14 +87,14 @@ class ClusterProgress:
         local_progress: LocalProgress,
         peers: Mapping[str, Peer],
         nodes: NodeClients,
-        health: ReplicaHealth,
+        describe_missing: Callable[[str], str | None],
     ):
         self._site = site
         self._records = records
         self._local_progress = local_progress
         self._peers = peers
         self._nodes = nodes
-        self._health = health
+        self._describe_missing = describe_missing
         self._runtime = runtime
         self._clock = runtime.clock
         self._limit = runtime.limit(_CONCURRENCY)
@@ -127,7 +121,7 @@ class ClusterProgress:
             if site in self._peers and site not in unreachable
         }
         try:
-            missing = self._health.describe_missing(image)
+            missing = self._describe_missing(image)
         except errors.BackendUnavailable:
             missing = 'unknown, because a replica report cannot be read'
         return ReplicaProgress(

@@ -159,7 +159,7 @@ def restore_readable(store: StoreState) -> bool:
     return changed
 
 
-def _parse_references(
+def parse_references(
     path: Path, entries: Iterable[PackEntry]
 ) -> dict[bytes, tuple[Key, str]]:
     """Parse the reference entries of a pack into entry name -> (key,
@@ -221,7 +221,7 @@ def _recover_pack_tail(store: StoreState, path: Path) -> bool:
     )
     entries = list(packs.entries(path, start=indexed_bytes))
     recovered = False
-    missing = _filter_lost(store, _parse_references(path, entries))
+    missing = _filter_lost(store, parse_references(path, entries))
     for name, (key, project) in missing.items():
         domain = store.index.dedup_domain(project)
         store.index.add(0, domain, path.stem, entries)
@@ -293,7 +293,7 @@ def lost_references(store: StoreState) -> dict[bytes, tuple[Key, int]]:
             )
             if entry is None or (entry.name, entry.offset) != (name, offset):
                 continue
-            parsed = _parse_references(path, [entry])
+            parsed = parse_references(path, [entry])
         except FileNotFoundError:
             continue  # The pack is lost, or a compaction has just removed it.
         for entry_name, (key, _) in _filter_lost(store, parsed).items():

@@ -19,13 +19,12 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from glance_geo.core import errors
-from glance_geo.core.images import compression
 from glance_geo.core.images.unreferenced import COPY
 from glance_geo.core.interfaces.progress import (
     ProgressReporter,
     ignore_progress,
 )
-from glance_geo.store.chunks import inventory, packs, references
+from glance_geo.store.chunks import consistency, inventory, packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.directory import sync_directory
 from glance_geo.store.chunks.locks import exclusive
@@ -96,10 +95,7 @@ def rebuild(
     store = ChunkStore(path, owner, index=_NEW)
     with _require_unused(store), _remove_on_failure(store):
         pack_refs = _scan(store, result, progress)
-        refs = {
-            (image, manifest, nonce): (project, False)
-            for image, manifest, nonce, project in pack_refs
-        }
+        refs = {key: (project, False) for key, project in pack_refs}
         uploads = {(image, manifest) for image, manifest, _ in refs}
         # The metadata has the image's current project.
         for item in listed:
@@ -161,12 +157,12 @@ def _swap(directory: Path) -> None:
 
 def _scan(
     store: ChunkStore, result: IndexRebuildResult, progress: ProgressReporter
-) -> list[tuple[str, bytes, str, str]]:
+) -> list[tuple[consistency.Key, str]]:
     """Index every entry of every pack, and return the image references among
     them.
     """
     domain = store.index.dedup_domain(_TEMPORARY_DOMAIN)
-    refs: list[tuple[str, bytes, str, str]] = []
+    refs: list[tuple[consistency.Key, str]] = []
     files = store.pack_files()
 
     def damage(offset: int, text: str) -> None:
@@ -181,7 +177,7 @@ def _scan(
             _prefer_intact(store, domain, path, batch)
             _index_entries(store, domain, path, batch)
             result.chunks += len(batch)
-            refs += _references(path, batch)
+            refs += consistency.parse_references(path, batch).values()
     progress('packs', len(files), len(files))
     return refs
 
@@ -227,27 +223,6 @@ def _index_entries(
                 if (entry.kind == packs.REFERENCE) == is_reference
             ],
         )
-
-
-def _references(
-    path: Path, batch: list[PackEntry]
-) -> Iterator[tuple[str, bytes, str, str]]:
-    with open(path, 'rb') as file:
-        for entry in batch:
-            if entry.kind == packs.REFERENCE:
-                stored = os.pread(file.fileno(), entry.stored, entry.offset)
-                try:
-                    yield references.parse_blob(
-                        compression.unpack(
-                            entry.name, entry.codec, stored, entry.raw
-                        )
-                    )
-                except (errors.ChunkCorrupt, errors.ManifestInvalid) as error:
-                    LOG.error(
-                        'Pack %s: skipped an unreadable image reference: %s',
-                        path.name,
-                        error,
-                    )
 
 
 def _restore_references(

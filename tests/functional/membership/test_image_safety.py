@@ -134,12 +134,11 @@ def test_p9_a_replica_that_does_not_count_is_not_called_healthy(
     names = ['rennes/a', 'rennes/b'] if fault == 'node' else ['rennes']
     cloud = make_cloud('lyon', 'paris', *names)
     lyon, paris, *rennes = cloud
-    lyon.restart(geo_store_size_limit=1)  # Lyon cannot take a replica.
+    for node in lyon, *rennes[:-1]:
+        node.restart(geo_store_size_limit=1)  # too small for a replica
     cloud.sleep(30)
-    image = create_and_read(
-        cloud, paris, DATA, geo_policy='replicas'
-    )
-    (holder,) = cloud.wait_for(lambda: [n for n in rennes if n.has(image)])
+    holder = rennes[-1]
+    image = create_and_read(cloud, paris, DATA, holder, geo_policy='replicas')
     cloud.sleep(80)
     assert at_risk(paris) == {image: False}
     assert not paris.status().under_replicated.images

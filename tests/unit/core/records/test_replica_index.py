@@ -198,7 +198,11 @@ class Site:
             map(_image_info, IMAGES),
             self.records.list('holding'),
         )
-        return {image for image in IMAGES if replica_map.replicas_of(_image_info(image)).complete}
+        return {
+            image
+            for image in IMAGES
+            if replica_map.replicas_of(_image_info(image)).complete
+        }
 
 
 def _image_info(image):
