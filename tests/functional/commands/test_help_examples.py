@@ -399,7 +399,7 @@ def database_with_schema(host):
 
 @prepares('ipfs init')
 def installed_kubo(host):
-    kubo.needed()
+    kubo.skip_if_unavailable()
     directory = Path(ipfs.binary()).parent
     host.fixture('monkeypatch').setenv('PATH', str(directory), os.pathsep)
     return in_process(os.devnull)
@@ -407,7 +407,7 @@ def installed_kubo(host):
 
 @prepares('ipfs')
 def running_kubo(host):
-    kubo.needed()
+    kubo.skip_if_unavailable()
     node = kubo.Kubo(host.path('kubo')).start()
     host.fixture('request').addfinalizer(node.kill)
     host.site.set('DEFAULT', enabled_backends='geo:geo,ipfs:ipfs')

@@ -33,7 +33,10 @@ def lab(tmp_path_factory):
     deployment.workers = 1
     deployment.up(['paris'], apis=[])
     control = str(deployment.directory / 'writes')
-    setup = f'from tests.support import crashes; crashes.install({control!r})'
+    setup = (
+        'from tests.support.sites import crashes; '
+        f'crashes.install({control!r})'
+    )
     restart_with(deployment, 'paris', 'glance-api', setup)
     yield deployment
     deployment.down()

@@ -25,10 +25,11 @@ from glance_geo.db.backends import memory
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement import home
-from glance_geo.replication.rpc.peer_client import EmptyDirectory, PeerClient
+from glance_geo.replication.rpc.peer_client import PeerClient
 from glance_geo.replication.runtime.clock import SystemClock
 from glance_geo.replication.sync import gc
 from glance_geo.replication.sync.pull import pull
+from tests.support.agents.peers import EmptyDirectory
 
 _START_MS = 1_790_000_000_000
 _TICK_MS = 10
