@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Command-line arguments that several commands share."""
 
+from glance_geo.core import site_names
 from glance_geo.core.interfaces.records import RecordReader
 from glance_geo.operations import images
 
@@ -18,3 +19,10 @@ def resolve_image_id(records: RecordReader, name_or_id: str, site: str) -> str:
     if records.get('image', name_or_id) is not None:
         return name_or_id
     return images.find(records, name_or_id, site).id
+
+
+def add_site_argument(parser, help):
+    """Add the required positional argument ``SITE``."""
+    parser.add_argument(
+        'site', metavar='SITE', type=site_names.parse, help=help
+    )

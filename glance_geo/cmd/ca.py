@@ -4,8 +4,9 @@
 from pathlib import Path
 
 from glance_geo.cmd import confirmation, keys, output
+from glance_geo.cmd.arguments import add_site_argument
 from glance_geo.conf import options
-from glance_geo.core import errors, site_names
+from glance_geo.core import errors
 from glance_geo.operations import certificates
 
 
@@ -118,12 +119,7 @@ class SiteInit(confirmation.DestructiveCommand):
 
     def add_arguments(self, parser):
         super().add_arguments(parser)
-        parser.add_argument(
-            'site',
-            metavar='SITE',
-            type=site_names.parse,
-            help='Name of the site that the node belongs to',
-        )
+        add_site_argument(parser, 'Name of the site that the node belongs to')
         parser.add_argument(
             '--node', help='Name of the node (default: the name of the site)'
         )

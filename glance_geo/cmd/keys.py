@@ -6,6 +6,7 @@ from pathlib import Path
 
 from glance_geo.assembly import agent, metadata
 from glance_geo.cmd import confirmation, output
+from glance_geo.cmd.arguments import add_site_argument
 from glance_geo.core import errors, site_names
 from glance_geo.core.roles import Role
 from glance_geo.operations import certificates
@@ -168,11 +169,8 @@ class KeysRevoke(confirmation.DestructiveCommand):
 
     def add_arguments(self, parser):
         super().add_arguments(parser)
-        parser.add_argument(
-            'site',
-            metavar='SITE',
-            type=site_names.parse,
-            help='Name of the site whose previous certificates to revoke',
+        add_site_argument(
+            parser, 'Name of the site whose previous certificates to revoke'
         )
 
     def describe_effect(self, parsed_args):

@@ -6,9 +6,10 @@ import datetime
 
 from glance_geo.assembly import local, metadata
 from glance_geo.cmd import cells, confirmation, output
+from glance_geo.cmd.arguments import add_site_argument
 from glance_geo.cmd.output import Column, format_count
 from glance_geo.cmd.progress_bars import ProgressBars
-from glance_geo.core import site_names, units
+from glance_geo.core import units
 from glance_geo.core.records import limits
 from glance_geo.core.user_messages import describe_record
 from glance_geo.operations import site_revert
@@ -60,12 +61,7 @@ class SiteRevert(output.Lister):
     shows_elapsed = False
 
     def add_arguments(self, parser):
-        parser.add_argument(
-            'site',
-            metavar='SITE',
-            type=site_names.parse,
-            help='Name of the compromised site',
-        )
+        add_site_argument(parser, 'Name of the compromised site')
         parser.add_argument(
             '--since',
             type=_parse_since,

@@ -5,6 +5,7 @@ import dataclasses
 
 from glance_geo.assembly import agent, local, metadata
 from glance_geo.cmd import cells, confirmation, output
+from glance_geo.cmd.arguments import add_site_argument
 from glance_geo.cmd.output import Column, format_count
 from glance_geo.cmd.progress_bars import ProgressBars
 from glance_geo.conf import agent_options, options
@@ -86,12 +87,7 @@ class SiteRetire(confirmation.DestructiveCommand):
 
     def add_arguments(self, parser):
         super().add_arguments(parser)
-        parser.add_argument(
-            'site',
-            metavar='SITE',
-            type=site_names.parse,
-            help='Name of the site to retire',
-        )
+        add_site_argument(parser, 'Name of the site to retire')
         parser.add_argument(
             '--force',
             action='store_true',
@@ -153,12 +149,7 @@ class SiteAdmit(output.ShowOne):
     examples = ('site admit lyon',)
 
     def add_arguments(self, parser):
-        parser.add_argument(
-            'site',
-            metavar='SITE',
-            type=site_names.parse,
-            help='Name of the retired site',
-        )
+        add_site_argument(parser, 'Name of the retired site')
 
     def take_action(self, parsed_args):
         conf, site = self.app.configuration(), parsed_args.site
@@ -187,12 +178,7 @@ class SiteSet(confirmation.DestructiveCommand):
 
     def add_arguments(self, parser):
         super().add_arguments(parser)
-        parser.add_argument(
-            'site',
-            metavar='SITE',
-            type=site_names.parse,
-            help='Name of the site to change',
-        )
+        add_site_argument(parser, 'Name of the site to change')
         parser.add_argument(
             '--zone',
             required=True,

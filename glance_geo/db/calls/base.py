@@ -13,10 +13,8 @@ from glance_geo.core.interfaces.agent import NodeAgent
 from glance_geo.core.interfaces.backend import Entry
 from glance_geo.core.records import access, image_fields, resolution
 from glance_geo.core.records.record import REMOVED
-from glance_geo.db.calls.new_locations import (
-    LocationVerifier,
-    skip_verification,
-)
+from glance_geo.db.calls.image_home import HomeClaims
+from glance_geo.db.calls.new_locations import LocationVerifier
 from glance_geo.db.calls.placement import ImagePlacement
 from glance_geo.db.records.record_store import Change, RecordStore
 
@@ -44,9 +42,9 @@ class DataAPICalls:
         self,
         records: RecordStore,
         node_agent: NodeAgent,
-        scheme: Callable[[], str | None] = lambda: None,
-        verify: LocationVerifier = skip_verification,
-        placement: ImagePlacement | None = None,
+        scheme: Callable[[], str | None],
+        verify: LocationVerifier,
+        placement: ImagePlacement,
     ):
         """Store the dependencies that all data API functions share.
 
@@ -54,14 +52,16 @@ class DataAPICalls:
             represent image data that only other sites can read; it returns
             None if this site has no store driver for them
         :param verify: verifies each geo location before it is stored
-        :param placement: applies the placement rules to writes; by default
-            there are no default placements
+        :param placement: applies the placement rules to writes
         """
-        self._placement = placement or ImagePlacement(records)
+        self._placement = placement
         self._verify = verify
         self._records = records
         self._node_agent = node_agent
         self._scheme = scheme
+        self._home = HomeClaims(
+            records.site, records, node_agent, self._update_image
+        )
 
     def _update_image(
         self, image_id: str, change: Change, entry: Entry | None = None

@@ -12,7 +12,6 @@ from glance_geo.core.records.resolution import COMPUTED, resolved_values
 from glance_geo.core.records.site_properties import IMPORT_LOCK, property_field
 from glance_geo.db.calls import rows
 from glance_geo.db.calls.base import DataAPICalls, not_found
-from glance_geo.db.calls.image_home import HomeClaims
 
 
 def _check_settable(name: str) -> None:
@@ -24,15 +23,6 @@ class ImagePropertyCalls(DataAPICalls):
     """Data API functions that create or delete one image property, including
     the atomic variants that Glance uses for its import lock.
     """
-
-    def __init__(self, *dependencies: Any):
-        super().__init__(*dependencies)
-        self._home = HomeClaims(
-            self._records.site,
-            self._records,
-            self._node_agent,
-            self._update_image,
-        )
 
     def image_set_property_atomic(self, image_id, name, value):
         _check_settable(name)

@@ -35,7 +35,7 @@ from glance_geo.db.calls.image_access import (
     check_mutable,
     is_mutable,
 )
-from glance_geo.db.calls.image_home import BINDING_STATUSES, HomeClaims
+from glance_geo.db.calls.image_home import BINDING_STATUSES
 from glance_geo.db.calls.image_lookup import ImageLookup
 from glance_geo.db.calls.image_values import (
     check_values,
@@ -44,6 +44,17 @@ from glance_geo.db.calls.image_values import (
     stored_properties,
 )
 from glance_geo.db.calls.location_changes import LocationChanges
+
+
+def _checked_copy(values):
+    """Return a copy of an image's values, in the form of Glance's v2 API.
+
+    :raises Invalid: a text has a character that Glance's database cannot store
+    """
+    check_4byte(dict(values))
+    for location in values.get('locations') or ():
+        check_4byte(dict(location))
+    return db_utils.ensure_image_dict_v2_compliant(dict(values))
 
 
 class ImageCalls(DataAPICalls):
@@ -58,12 +69,6 @@ class ImageCalls(DataAPICalls):
             self._records, self._access, self._node_agent
         )
         self._locations = LocationChanges(self._records, self._verify)
-        self._home = HomeClaims(
-            self._records.site,
-            self._records,
-            self._node_agent,
-            self._update_image,
-        )
 
     # -- reading ----------------------------------------------------------
     def image_get(
@@ -84,10 +89,7 @@ class ImageCalls(DataAPICalls):
 
     # -- creating and updating --------------------------------------------
     def image_create(self, context, values, v1_mode=False):
-        check_4byte(dict(values))
-        for location in values.get('locations') or ():
-            check_4byte(dict(location))
-        values = db_utils.ensure_image_dict_v2_compliant(dict(values))
+        values = _checked_copy(values)
         properties = values.pop('properties', {})
         locations = stored_locations(values.pop('locations', None)) or []
         values['id'] = values.get('id') or str(uuid.uuid4())
@@ -147,10 +149,7 @@ class ImageCalls(DataAPICalls):
         v1_mode=False,
         atomic_props=None,
     ):
-        check_4byte(dict(values))
-        for location in values.get('locations') or ():
-            check_4byte(dict(location))
-        values = db_utils.ensure_image_dict_v2_compliant(dict(values))
+        values = _checked_copy(values)
         properties = stored_properties(values.pop('properties', {}))
         locations = stored_locations(values.pop('locations', None))
         baseline = baselines.baseline_for_save(image_id, values)

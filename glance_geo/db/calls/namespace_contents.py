@@ -12,14 +12,22 @@ from glance_geo.db.calls.contents import NamespaceContents
 from glance_geo.db.calls.namespace_rows import page, sort_rows
 
 
-class MetadefObjectCalls(DataAPICalls):
+class _ContentCalls(DataAPICalls):
+    """Base class for the functions of one kind of a namespace's contents."""
+
+    _kind: str
+
+    def __init__(self, *dependencies: Any):
+        super().__init__(*dependencies)
+        self._contents = NamespaceContents(self._records, self._kind)
+
+
+class MetadefObjectCalls(_ContentCalls):
     """Data API functions for the objects of a metadata definition namespace
     (``metadef_object_*``).
     """
 
-    def __init__(self, *dependencies: Any):
-        super().__init__(*dependencies)
-        self._contents = NamespaceContents(self._records, 'object')
+    _kind = 'object'
 
     def metadef_object_get_all(self, context, namespace_name):
         return self._contents.get_all(context, namespace_name)
@@ -47,14 +55,12 @@ class MetadefObjectCalls(DataAPICalls):
         return len(self.metadef_object_get_all(context, namespace_name))
 
 
-class MetadefPropertyCalls(DataAPICalls):
+class MetadefPropertyCalls(_ContentCalls):
     """Data API functions for the properties of a metadata definition namespace
     (``metadef_property_*``).
     """
 
-    def __init__(self, *dependencies: Any):
-        super().__init__(*dependencies)
-        self._contents = NamespaceContents(self._records, 'property')
+    _kind = 'property'
 
     def metadef_property_get_all(self, context, namespace_name):
         return self._contents.get_all(context, namespace_name)
@@ -86,14 +92,12 @@ class MetadefPropertyCalls(DataAPICalls):
         return len(self.metadef_property_get_all(context, namespace_name))
 
 
-class MetadefTagCalls(DataAPICalls):
+class MetadefTagCalls(_ContentCalls):
     """Data API functions for the tags of a metadata definition namespace
     (``metadef_tag_*``).
     """
 
-    def __init__(self, *dependencies: Any):
-        super().__init__(*dependencies)
-        self._contents = NamespaceContents(self._records, 'label')
+    _kind = 'label'
 
     def metadef_tag_get_all(
         self,

@@ -346,11 +346,7 @@ def open_backend(url: str, **requirements: Any) -> RedisBackend:
     address = parse(url)
     try:
         return RedisBackend(address)
-    except durability.RedisNotDurable as error:
-        raise errors.ConfigurationInvalid(
-            f'metadata_backend: {error}'
-        ) from error
-    except errors.BackendRefused as error:
+    except (durability.RedisNotDurable, errors.BackendRefused) as error:
         raise errors.ConfigurationInvalid(
             f'metadata_backend: {error}'
         ) from error
