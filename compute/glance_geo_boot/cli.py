@@ -3,7 +3,6 @@
 
 import argparse
 import contextlib
-import importlib.metadata
 import logging
 import os
 import re
@@ -252,7 +251,7 @@ class App(app.App):
         commands.add_command('record', Record)
         super().__init__(
             'Start servers before their image has arrived (experimental).',
-            importlib.metadata.version('glance_geo_boot'),
+            '0.11.0.dev0',
             commands,
             deferred_help=True,
         )

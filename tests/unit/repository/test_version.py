@@ -19,6 +19,7 @@ def version_in(name, pattern):
     [
         ('client/pyproject.toml', r'^version = "(.+)"'),
         ('compute/pyproject.toml', r'^version = "(.+)"'),
+        ('compute/glance_geo_boot/cli.py', r"^ +'(\d+\.\d+\..+)',$"),
         ('deploy/debian/changelog', r'^glance-geo \((.+)\)'),
         ('doc/source/release-notes.rst', r'^(\d\S+).*\n==='),
     ],
