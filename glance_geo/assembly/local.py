@@ -79,6 +79,22 @@ def chunk_source(conf: cfg.ConfigOpts) -> LocalAgent | None:
     return local_agent(conf) if conf[options.GROUP].agent_socket else None
 
 
+def request_space(conf: cfg.ConfigOpts, is_replica: bool) -> None:
+    """Ask the agent to free space in the chunk store, and wait for up to 30
+    seconds. A failure is only logged.
+
+    :param is_replica: the data is also stored elsewhere, unlike an upload
+    """
+    from glance_geo.replication.rpc import local_messages
+
+    try:
+        if agent := chunk_source(conf):
+            request = local_messages.SpaceRequest(is_replica)
+            local_messages.FREE_SPACE.call(agent, request)
+    except errors.GeoError as error:
+        LOG.warning('The agent could not free disk space: %s', error)
+
+
 def require_agent_stopped(conf: cfg.ConfigOpts) -> None:
     """Check that this node's agent is stopped, before an offline operation.
 

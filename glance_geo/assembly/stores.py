@@ -6,13 +6,14 @@ uploads.
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from oslo_config import cfg
 
-from glance_geo.assembly import glance, sql
+from glance_geo.assembly import glance, local, sql
 from glance_geo.assembly.metadata import records
 from glance_geo.conf import options, registration, store_options
 from glance_geo.core import errors, user_messages
@@ -48,7 +49,17 @@ def chunk_store(conf: cfg.ConfigOpts) -> ChunkStore:
         one that the node used before
     """
     check_disk(conf)
-    return _open_store(conf)
+    return open_for_writing(conf)
+
+
+def open_for_writing(conf: cfg.ConfigOpts, name: str = '') -> ChunkStore:
+    """Open a chunk store that asks the agent to free space when it is full.
+
+    :param name: the store's name in ``enabled_backends``; '' for the only one
+    """
+    store = _open_store(conf, name)
+    store.request_space = functools.partial(local.request_space, conf)
+    return store
 
 
 def service_store(conf: cfg.ConfigOpts) -> ChunkStore:
@@ -112,10 +123,10 @@ def _identity(conf: cfg.ConfigOpts) -> StoreIdentity | None:
     return StoreIdentity(record_store.backend, node, directory)
 
 
-def _open_store(conf: cfg.ConfigOpts) -> ChunkStore:
+def _open_store(conf: cfg.ConfigOpts, name: str = '') -> ChunkStore:
     from glance_geo.store.chunks.chunkstore import ChunkStore
 
-    name, directory = store_options.store_directory(conf)
+    name, directory = store_options.store_directory(conf, name)
     return ChunkStore(
         directory,
         store_options.store_owner(conf, name),
@@ -263,6 +274,15 @@ def check_upload_zone(conf: cfg.ConfigOpts, image: str) -> None:
         if image_info.image == image:
             placement.check_upload(conf[options.GROUP].site_name)
             return
+
+
+def has_data(conf: cfg.ConfigOpts, image: str) -> bool:
+    """Return True if a store already has an image's data, as is the case for
+    the copy-image import method.
+    """
+    for image_info, _ in _known_images(conf, image):
+        return image_info.image == image and image_info.ready
+    return False
 
 
 def is_local(conf: cfg.ConfigOpts, image_info: ImageInfo) -> bool:

@@ -186,10 +186,9 @@ agent_opts = [
         help='Number of days for which this site keeps the record of a '
         'deleted object and the data of an image in the trash, counted from '
         'the arrival of the deletion. Every deleted image that has data '
-        'enters the trash. A node that is short of space frees the data '
-        'earlier, unless another edge site deleted the image. 0 disables the '
-        'trash, so that no deletion can be undone. Use the same value at all '
-        'sites.',
+        'enters the trash. A node frees the data earlier only if an upload '
+        'cannot obtain space in any other way. 0 disables the trash, so that '
+        'no deletion can be undone. Use the same value at all sites.',
     ),
     cfg.IntOpt(
         'deletion_alert_threshold',

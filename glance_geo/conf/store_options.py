@@ -186,13 +186,14 @@ def ipfs_node(conf: cfg.ConfigOpts, store: str) -> tuple[str, str, str, float]:
     return (group.ipfs_api, secret, group.ipfs_ca_file, group.ipfs_timeout)
 
 
-def store_directory(conf: cfg.ConfigOpts) -> tuple[str, str]:
+def store_directory(conf: cfg.ConfigOpts, store: str = '') -> tuple[str, str]:
     """Return (store name, data directory) of this node's ``geo`` store.
 
+    :param store: the store's name, if it is known
     :raises ConfigurationInvalid: no such store is enabled, or
         ``geo_store_datadir`` is not set
     """
-    name = geo_store(conf)
+    name = store or geo_store(conf)
     if name is None:
         raise errors.ConfigurationInvalid(
             'this node has no geo store: enabled_backends must name one '

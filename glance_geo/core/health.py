@@ -13,6 +13,7 @@ from enum import IntEnum, StrEnum
 from typing import NamedTuple
 
 from glance_geo.core import units
+from glance_geo.core.placement.capacity import Capacity
 from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.core.status import CHUNK_STORE, AgentStatus, PeerStatus
 
@@ -372,6 +373,21 @@ def _check_replicas(status: AgentStatus) -> Iterator[HealthFinding]:
 
 
 def _check_deletions(status: AgentStatus) -> Iterator[HealthFinding]:
+    store = status.store
+    used, free = store.used_bytes or 0, store.free_bytes or 0
+    if (
+        status.trash.stored_bytes
+        and Capacity(
+            used, used + free, store.reserve_bytes or 0
+        ).is_under_pressure
+        and (status.evicted.blocked or not store.evictable_bytes)
+    ):
+        yield HealthFinding(
+            Level.WARNING,
+            'the chunk store is nearly full and no replica can be evicted, so '
+            'an upload may purge deleted images early (see "glance-geo trash '
+            'list")',
+        )
     for site, count in status.trash.mass_deletions.items():
         yield HealthFinding(
             Level.WARNING,

@@ -177,8 +177,8 @@ class Seeder:
             self.store.collect(always=False)
             raise errors.StoreFull(
                 f'image {image_info.image} does not fit on this node '
-                f'({error}). Free some space, for example with "glance-geo '
-                'image evict", and run the command again'
+                f'({error}). Check that the agent is running and can evict '
+                'replicas, or free some space, and run the command again'
             ) from error
 
     def _write_replica(

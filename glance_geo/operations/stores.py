@@ -4,6 +4,7 @@ store.
 """
 
 import dataclasses
+import functools
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
@@ -110,6 +111,12 @@ def repair(
     """
     assert problem.manifest is not None
     view = store.view([problem.subject], problem.manifest)
+    fetch = functools.partial(
+        source.ensure,
+        problem.subject,
+        problem.manifest,
+        priority=Priority.REPAIR,
+    )
     total_fetched = 0
     while True:
         # A fetched chunk may be a part of the manifest, which names more
@@ -120,12 +127,16 @@ def repair(
             missing: Sequence[bytes] = view.missing(names)
             for start in range(0, len(missing), _BATCH):
                 batch = missing[start : start + _BATCH]
-                source.ensure(
-                    problem.subject,
-                    problem.manifest,
-                    batch,
-                    priority=Priority.REPAIR,
-                )
+                fetch(batch)
+                # The agent does not store chunks in a full store.
+                while unstored := view.missing(batch):
+                    store.request_space(True)
+                    fetch(unstored)
+                    if view.missing(batch) == unstored:
+                        raise errors.StoreFull(
+                            'the agent cannot store the downloaded chunks: '
+                            'free some space, and run the command again'
+                        )
                 total_fetched += len(batch)
                 progress(
                     f'image {problem.subject}',

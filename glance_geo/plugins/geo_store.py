@@ -21,8 +21,6 @@ from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.core.images.location import GeoLocation
 from glance_geo.plugins.signed_store import SignedLocation, SignedStore
-from glance_geo.replication.rpc import local_messages
-from glance_geo.replication.rpc.messages import Empty
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.download import ImageReader, NoSource
 from glance_geo.store.stall_limit import LimitedSource
@@ -108,22 +106,11 @@ class Store(SignedStore):
         # Forking after the store is open is safe: its index handles that.
         with self._lock:
             if self._opened is None:
-                directory = getattr(
+                from glance_geo.assembly import stores
+
+                self._opened = stores.open_for_writing(
                     self.conf, self.backend_group
-                ).geo_store_datadir
-                if not directory:
-                    raise errors.ConfigurationInvalid(
-                        f'[{self.backend_group}] geo_store_datadir is not '
-                        'set: set it to the directory for image data'
-                    )
-                self._opened = ChunkStore(
-                    directory,
-                    store_options.store_owner(self.conf, self.backend_group),
-                    **store_options.store_limits(
-                        self.conf, self.backend_group
-                    ),
                 )
-                self._opened.request_space = self._request_space
             return self._opened
 
     def _source(self) -> Any:
@@ -136,20 +123,6 @@ class Store(SignedStore):
         return LimitedSource(
             agent, agent.is_stalled, local.stall_limit(self.conf)
         )
-
-    def _request_space(self) -> bool:
-        """Ask the agent to free disk space; return whether it succeeded."""
-        from glance_geo.assembly import local
-
-        agent = local.chunk_source(self.conf)
-        try:
-            return (
-                agent is not None
-                and local_messages.FREE_SPACE.call(agent, Empty()).made
-            )
-        except errors.GeoError as error:
-            LOG.debug('The agent could not free disk space: %s', error)
-            return False
 
     @driver.back_compat_add
     @capabilities.check
@@ -187,6 +160,7 @@ class Store(SignedStore):
                 stores.dedup_project(
                     self.conf, self.backend_group, image_id, context
                 ),
+                is_replica=stores.has_data(self.conf, image_id),
             )
             issued = location.issue(
                 self.backend_group,

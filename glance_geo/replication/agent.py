@@ -129,7 +129,11 @@ class Agent:
             discovers,
             nodes,
             address,
-            lambda: store.capacity().free_for_replicas,
+            # A store that is full of cached replicas can still take others.
+            lambda: (
+                store.capacity().free_for_replicas
+                + store.statistics().get('evictable_bytes', 0)
+            ),
             keys,
             location_keys,
         )

@@ -192,6 +192,7 @@ def upload(
     hashing_algo: str,
     verifier: Any = None,
     project: str = '',
+    is_replica: bool = False,
 ) -> ChunkUploadResult:
     """Split an image into chunks, and durably store them with a manifest.
 
@@ -202,11 +203,13 @@ def upload(
         data
     :param project: project to deduplicate with; '' for the data that all
         projects share
+    :param is_replica: the data is also stored elsewhere, so it neither uses
+        the space reserved for uploads nor causes an early purge of the trash
     :raises SizeMismatch: the data does not have the declared size; nothing is
         kept
     :raises StoreFull: the store is full; nothing is kept
     """
-    session = store.session(project)
+    session = store.session(project, is_replica)
     try:
         with ImageBody(image, source, size, hashing_algo, verifier) as body:
             root = write_chunks(session, body)

@@ -55,6 +55,15 @@ class Capacity:
         """
         return self.free_for_uploads - self.reserve
 
+    def free_for(self, is_replica: bool) -> int:
+        """Return the free bytes for a replica, or else for an upload."""
+        return self.free_for_replicas if is_replica else self.free_for_uploads
+
+    @property
+    def purge_target(self) -> int:
+        """Store size in bytes at which an early purge of the trash stops."""
+        return int(self.limit * _EVICTION_THRESHOLD)
+
     @property
     def target_size(self) -> int:
         """Store size in bytes above which cached replicas are evicted.

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Decides how much data a node evicts under disk pressure, and which first.
 
-The plan only orders the attempts. Each eviction but an early purge still needs
-leases from other nodes, and the next candidate is tried if they are refused.
+Data that can be downloaded again is evicted first. The plan only orders the
+attempts: each eviction still needs leases from other nodes, and the next
+candidate is tried if they are refused.
 """
 
 import dataclasses
@@ -24,17 +25,17 @@ class EvictionKind(enum.IntEnum):
     """The kinds of data that may be evicted, in the order of eviction."""
 
     TRASHED = 1
-    """A replica of an image in the trash that another site also has."""
+    """A replica of an image in the trash that another node also has."""
     OUTSIDE_SHARD = 2
     """The chunks of a sharded image that are assigned to other sites."""
-    EARLY_PURGE = 3
-    """Any data that this site or a core site has put into the trash."""
-    UNFINISHED = 4
+    UNFINISHED = 3
     """The partial replica of a required image that does not fit."""
-    SURPLUS = 5
+    SURPLUS = 4
     """A replica of a multi-site image that is assigned to other sites."""
-    CACHED = 6
+    CACHED = 5
     """A replica that was downloaded because the image was read here."""
+    LAST_IN_TRASH = 6
+    """The last replica of an image in the trash; only a purge frees it."""
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

@@ -135,6 +135,7 @@ class GeoStore(NamedTuple):
                 image_info.size or 0,
                 expected.algorithm,
                 project=chunk_project(image_info, self.site_wide),
+                is_replica=True,
             )
         except SizeMismatch as error:
             raise _make_damage_error(

@@ -222,8 +222,10 @@ class LocalActions:
         self._ipfs.reconcile()
         return Empty()
 
-    def _free_space(self, request: Empty) -> FreedSpace:
-        return FreedSpace(self._chunks.maintenance.free_space())
+    def _free_space(self, request: local_messages.SpaceRequest) -> FreedSpace:
+        return FreedSpace(
+            self._chunks.maintenance.free_space(request.is_replica)
+        )
 
     def _probe_sites(self, request: Empty) -> dict[str, SiteProbe]:
         return {

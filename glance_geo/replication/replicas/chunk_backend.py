@@ -206,6 +206,8 @@ class ChunkBackend(ImageController, ReplicaBackend):
             grantors,
             self.inventory,
             self._releaser.in_trash,
+            node,
+            lambda: self.maintenance.has_waiting_writer(),
         )
         self.collector = ChunkGarbageCollector(
             store,
@@ -316,10 +318,9 @@ class ChunkBackend(ImageController, ReplicaBackend):
     def prepare(
         self, image_info: ImageInfo, request: StartFetch
     ) -> Obstacle | Collection[str]:
-        if request.fill is not None or image_info.trashed:
+        if request.fill is not None:
             # An earlier pull may have been waiting for an eviction.
             self.capacity.discard(image_info.image)
-        if request.fill is not None:
             return ()
         manifest = _manifest_of(request)
         try:
@@ -368,8 +369,7 @@ class ChunkBackend(ImageController, ReplicaBackend):
     ) -> None:
         """Raise ``InsufficientSpace`` unless the missing chunks fit."""
         manifest = _manifest_of(request)
-        # Otherwise a node would evict for data that it then purges early.
-        if request.fill is not None or image_info.trashed:
+        if request.fill is not None:
             self.capacity.check_free(image_info, manifest)
         else:
             fraction = request.shard.fraction if request.shard else 1.0

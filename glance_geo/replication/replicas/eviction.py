@@ -6,7 +6,8 @@
 A replica is evicted only under leases (see ``leases``) from as many other
 sites as the image requires. A disconnected node therefore evicts nothing.
 The only exception is an early purge, which frees the data of an image that
-this site or a core site has put into the trash.
+this site or a core site has put into the trash. It is the last resort of an
+upload, and never makes room for data that is also stored elsewhere.
 
 Of an image that is split across sites (``core.placement.shards``), a site
 keeps its shard, and caches other chunks while it has space. It trims the
@@ -15,9 +16,17 @@ replica to its shard after all other sites have granted leases on theirs.
 
 import contextlib
 import dataclasses
+import itertools
 import logging
 import math
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import (
+    Callable,
+    Collection,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from typing import Protocol
 
 import cachetools
@@ -46,12 +55,14 @@ from glance_geo.core.replicas.eviction import (
     rank_candidates,
 )
 from glance_geo.core.replicas.lookup import read_available_reports, reports_at
+from glance_geo.core.replicas.model import Replica
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas.leases import (
     Grantor,
     LeaseClient,
     LeaseManager,
     LeaseNeed,
+    LeasePending,
     ReplicaKey,
 )
 from glance_geo.replication.runtime.clock import Clock
@@ -66,9 +77,7 @@ _CHECK_SECONDS = 20.0
 # may be removed later.
 _UNFREEABLE_SECONDS = 3600.0
 _UNFREEABLE_ENTRIES = 10_000
-# How long a run asks for leases before it purges the trash early instead. An
-# upload may be waiting, and the other sites may be unreachable.
-_LEASE_SECONDS = 5.0
+_TRASH = EvictionKind.TRASHED, EvictionKind.LAST_IN_TRASH
 
 
 @dataclasses.dataclass
@@ -112,6 +121,8 @@ class Evictor:
     """Evicts a node's replicas, and trims sharded ones to this site's shard.
 
     :param in_trash: the IDs under which images in the trash are stored
+    :param node: the name of this node
+    :param is_urgent: returns True while a writer is waiting for space
     :ivar retained: image ID -> why the last run could not evict its replica
     :ivar sharded: image ID -> manifests, for the images of which this site
         must keep only a shard
@@ -127,6 +138,8 @@ class Evictor:
         grantors: GrantorFinder,
         reporter: EvictionReporter,
         in_trash: Collection[str] = (),
+        node: str = '',
+        is_urgent: Callable[[], bool] = lambda: False,
     ):
         self._clock = runtime.clock
         self._site = site
@@ -137,6 +150,8 @@ class Evictor:
         self._grantors = grantors
         self._reporter = reporter
         self._in_trash = in_trash
+        self._node = node
+        self._is_urgent = is_urgent
         self._incidents = logs.Incidents(LOG, self._clock.monotonic)
         self._one_at_a_time = runtime.limit(1)
         # The stored bytes outside a replica's shard that a trim did not free.
@@ -161,34 +176,28 @@ class Evictor:
         else:
             self.sharded.pop(image_info.image, None)
 
-    def evictable(
-        self, images: Iterable[str] | None = None
-    ) -> list[EvictionCandidate]:
+    def evictable(self, images: Iterable[str]) -> list[EvictionCandidate]:
         """Return the replicas that placement does not require, in the order of
         eviction.
 
-        :param images: image IDs to consider; None considers all
+        :param images: image IDs to consider
         """
         return rank_candidates(self._candidates(images), self._clock.time())
 
     def _candidates(
-        self, images: Iterable[str] | None, unfit: Collection[str] = ()
+        self, images: Iterable[str], unfit: Collection[str] = ()
     ) -> Iterator[EvictionCandidate]:
         """Yield the replicas that may be evicted as a whole."""
-        for image in [None] if images is None else images:
+        for name in images:
             # Keep the data of an image whose record is unreadable.
-            for replica in self._store.cached_replicas(image):
-                with contextlib.suppress(*errors.UNREADABLE_RECORD):
-                    if kind := self._classify(
-                        replica.image, replica.manifest, unfit
-                    ):
+            with contextlib.suppress(*errors.UNREADABLE_RECORD):
+                for replica in self._store.cached_replicas(name):
+                    if kind := self._classify(name, replica.manifest, unfit):
                         yield EvictionCandidate(
-                            kind, replica.image, replica.manifest, replica.used
+                            kind, name, replica.manifest, replica.used
                         )
-            for name in [*self._in_trash] if image is None else [image]:
                 if name in self._in_trash:
-                    with contextlib.suppress(*errors.UNREADABLE_RECORD):
-                        yield from self._trash_candidates(name)
+                    yield from self._trash_candidates(name)
 
     def _classify(
         self, name: str, manifest: bytes, unfit: Collection[str]
@@ -211,7 +220,7 @@ class Evictor:
         )
 
     def _trash_candidates(self, name: str) -> Iterator[EvictionCandidate]:
-        """Yield the ways to free data that only images in the trash use."""
+        """Yield the replicas that only images in the trash use."""
         deleted_at = {
             manifest: receipt.at_us / 1e6
             for record in self._records.images_of(name)
@@ -222,119 +231,122 @@ class Evictor:
         for manifest, at in deleted_at.items():
             users = users_of(self._records, name, manifest)
             if users and all(user.trashed for user in users):
-                yield EvictionCandidate(
-                    EvictionKind.TRASHED, name, manifest, at
+                kind = (
+                    EvictionKind.TRASHED
+                    if self._is_stored_elsewhere(users)
+                    else EvictionKind.LAST_IN_TRASH
                 )
-                if self._may_purge(users):
-                    yield EvictionCandidate(
-                        EvictionKind.EARLY_PURGE, name, manifest, at
-                    )
+                yield EvictionCandidate(kind, name, manifest, at)
+
+    def _is_stored_elsewhere(self, users: Sequence[ImageInfo]) -> bool:
+        """Return True if another node reports data that could replace this
+        node's replica of images in the trash.
+        """
+        deleters = decisions.deleting_edge_sites(self._records, *users)
+        # The shards of other sites do not replace this site's shard.
+        return any(
+            report.is_complete or users[0].image not in self.sharded
+            for report in self._healthy_reports(users[0])
+            if report.node != self._node and report.site not in deleters
+        )
 
     def _may_purge(self, users: Sequence[ImageInfo]) -> bool:
         """Return True if this site or a core site has deleted all images."""
         edge_sites = decisions.deleting_edge_sites(self._records, *users)
-        return all(user.trashed for user in users) and edge_sites <= {
-            self._site
-        }
+        is_trash = {user.trashed for user in users} == {True}
+        return is_trash and edge_sites <= {self._site}
 
     def free_space(
         self,
         images: Iterable[str],
         unfit: Collection[str] = (),
         pending: int = 0,
-    ) -> None:
+    ) -> bool:
         """Evict data until the disk pressure ends or no more can be evicted.
 
         :param images: IDs of the images whose replicas may be evicted
         :param unfit: IDs of images that cannot be completed for lack of space
         :param pending: bytes to free for a download that is waiting for space
+        :returns: True if data was evicted, or a lease is still pending
         """
         # Serialized, because concurrent runs would each free the full amount.
         with self._one_at_a_time.slot(self._clock):
-            self.retained = self._free_space(images, set(unfit), pending)
-            if not self.retained:
-                self.stats.blocked = None
+            capacity = self._store.capacity().with_pending(pending)
+            trims = [
+                EvictionCandidate(EvictionKind.OUTSIDE_SHARD, image, manifest)
+                for image, manifests in sorted(self.sharded.copy().items())
+                for manifest in manifests
+            ]
+            candidates = self._candidates(
+                dict.fromkeys([*unfit, *images]), set(unfit)
+            )
+            return self._shrink(
+                capacity,
+                capacity.target_size,
+                itertools.chain(trims, candidates),
+            )
 
-    def _free_space(
-        self, images: Iterable[str], unfit: Collection[str], pending: int
-    ) -> dict[str, str]:
-        """Evict data; return image ID -> why its replica stays."""
-        capacity = self._store.capacity().with_pending(pending)
-        if not capacity.is_under_pressure:
-            return {}
+    def purge_trash(self) -> bool:
+        """Purge images from the trash early, until an upload can continue.
+
+        The replicas that another node also reports are first, and then the
+        oldest deletions.
+
+        :returns: True if data was freed, or a lease is still pending
+        """
+        with self._one_at_a_time.slot(self._clock):
+            capacity = self._store.capacity()
+            return self._shrink(
+                capacity,
+                capacity.purge_target,
+                self._candidates([*self._in_trash]),
+                may_purge=True,
+            )
+
+    def _shrink(
+        self,
+        capacity: Capacity,
+        target: int,
+        candidates: Iterable[EvictionCandidate],
+        may_purge: bool = False,
+    ) -> bool:
+        """Evict candidates until the store has at most ``target`` bytes."""
         # Use live bytes, not pack sizes: compaction reclaims the dead bytes.
-        excess = self._store.live_bytes() - capacity.target_size
-        if excess <= 0:
-            return {}
-        trims = [
-            EvictionCandidate(EvictionKind.OUTSIDE_SHARD, image, manifest)
-            for image, manifests in sorted(self.sharded.copy().items())
-            for manifest in manifests
-        ]
+        if (
+            capacity.used <= target
+            or (excess := self._store.live_bytes() - target) <= 0
+        ):
+            self.retained, self.stats.blocked = {}, None
+            return False
+        retained: dict[str, str] = {}
+        is_pending, freed = False, 0
         plan = plan_eviction(
-            [
-                *trims,
-                *self._candidates(dict.fromkeys([*unfit, *images]), unfit),
-            ],
+            candidates,
             capacity,
             self._store.manifests_being_read(),
             self._clock.time(),
         )
-        retained: dict[str, str] = {}
-        purgeable = {
-            c.image
-            for c in plan.evictions
-            if c.kind is EvictionKind.EARLY_PURGE
-        }
-        deadline = self._clock.monotonic() + (
-            _LEASE_SECONDS if purgeable else math.inf
-        )
         for candidate in plan.evictions:
-            if (
-                candidate.kind < EvictionKind.EARLY_PURGE
-                and self._clock.monotonic() > deadline
-            ):
-                continue
-            with self._recording_failure(candidate.image, retained):
+            image = candidate.image
+            try:
                 if candidate.kind is EvictionKind.OUTSIDE_SHARD:
-                    excess -= self.trim_to_shard(
-                        candidate.image, candidate.manifest
-                    )
-                elif candidate.kind is EvictionKind.TRASHED:
-                    excess -= self._evict_trashed(candidate, purgeable)
+                    freed += self.trim_to_shard(image, candidate.manifest)
                 else:
-                    excess -= self.evict(candidate)
-            if excess <= 0:
-                return retained
-        for candidate in plan.deferred:
-            retained[candidate.image] = 'the image is being read'
-        return retained
-
-    def _evict_trashed(
-        self, replica: EvictionCandidate, purgeable: Collection[str]
-    ) -> int:
-        """Evict under leases. A refusal is no error if a purge follows."""
-        try:
-            return self.evict(replica)
-        except errors.ImageDataUnavailable as error:
-            if replica.image in purgeable:
-                return 0
-            raise errors.ImageDataUnavailable(
-                f'{error}. Another edge site has deleted the image, so only '
-                '"glance-geo trash purge" frees its last replica early'
-            ) from error
-
-    @contextlib.contextmanager
-    def _recording_failure(
-        self, image: str, retained: dict[str, str]
-    ) -> Iterator[None]:
-        """Catch an eviction error, log it and record it in ``retained``."""
-        try:
-            yield
-        except errors.GeoError as error:
-            retained[image] = str(error)
-            self.stats.blocked = f'image {image}: {error}'
-            self._incidents.failed(_task_name(image), error)
+                    freed += self.evict(candidate, may_purge)
+            except errors.GeoError as error:
+                is_pending |= isinstance(error, LeasePending)
+                retained[image] = str(error)
+                self.stats.blocked = f'image {image}: {error}'
+                self._incidents.failed(_task_name(image), error)
+            if freed >= excess:
+                break
+        else:
+            for candidate in plan.deferred:
+                retained[candidate.image] = 'the image is being read'
+        self.retained = retained
+        if not retained:
+            self.stats.blocked = None
+        return is_pending or freed > 0
 
     def evict_image(self, image: str) -> int:
         """Evict the local replica of an image at an operator's request.
@@ -373,40 +385,47 @@ class Evictor:
                     'reachable and have complete replicas'
                 ) from error
 
-    def evict(self, replica: EvictionCandidate) -> int:
+    def evict(
+        self, replica: EvictionCandidate, may_purge: bool = False
+    ) -> int:
         """Delete a local replica after enough other sites commit to keep
-        theirs, or purge it early.
+        theirs.
 
+        :param may_purge: no lease is needed for an image that this site or a
+            core site has put into the trash
         :returns: stored bytes of the replica
         :raises ImageDataUnavailable: too few sites granted a lease; the
             replica is kept
         """
         name, manifest = key = replica.image, replica.manifest
         if self._store.find_image_id([name], manifest) is None:
-            return 0  # A replica in the trash can be a candidate twice.
+            return 0  # It was released meanwhile.
         with self._leases.evicting(key):
             present, total, size = self._store.view(
                 [name], manifest
             ).chunk_counts()
             users = users_of(self._records, name, manifest)
             is_trash = all(user.trashed for user in users)
-            if replica.kind is EvictionKind.EARLY_PURGE and self._may_purge(
-                users
-            ):
-                result = 'it was purged early from the trash'
-            elif replica.kind <= EvictionKind.EARLY_PURGE and not is_trash:
+            if replica.kind in _TRASH and not is_trash:
                 return 0  # The image was restored meanwhile.
+            if may_purge and self._may_purge(users):
+                level = logging.WARNING
+                result = 'it was purged early from the trash'
             else:
                 # A partial or damaged replica does not count for the policy.
                 need = self._lease_need(key, users, present == total > 0)
                 grantors = ', '.join(self._acquire(need, users))
-                result = f'site {grantors} keeps a replica'
+                level, result = (
+                    logging.INFO,
+                    f'site {grantors} keeps a replica',
+                )
             uploads = [
                 nonce for _, nonce in listed_locations(users) if is_trash
             ]
             self._store.drop_replica(name, manifest, uploads)
         self._incidents.ended(_task_name(name))
-        LOG.info(
+        LOG.log(
+            level,
             'Image %s: evicted the local replica of %d bytes; %s',
             name,
             size,
@@ -437,7 +456,7 @@ class Evictor:
         ]
         if users and users[0].trashed:
             # The trash has many last replicas, so do not ask every site.
-            holders = self._holders(users[0])
+            holders = {r.site for r in self._healthy_reports(users[0])}
             nodes = [node for node in nodes if node.site in holders]
         origins = {user.origin for user in users}
         untrusted = frozenset(
@@ -456,13 +475,21 @@ class Evictor:
                 f'replica of some chunks of image {need.image}: spread the '
                 'image over at least three sites with geo_replicas=2'
             )
-        return self._client.acquire(need, nodes)
+        # The filter is lazy, because a writer may begin to wait at any time.
+        return self._client.acquire(
+            need,
+            (
+                n
+                for n in nodes
+                if not (self._is_urgent() and n.is_unresponsive)
+            ),
+        )
 
-    def _holders(self, image_info: ImageInfo) -> set[str]:
-        """Return the sites that report a complete replica or shard."""
+    def _healthy_reports(self, image_info: ImageInfo) -> list[Replica]:
+        """Return the reports of complete replicas and complete shards."""
         nodes = membership.nodes_at(self._records.list('site'))
         reports = reports_at(self._records, image_info, nodes)
-        return {report.site for report in reports if report.is_healthy}
+        return [report for report in reports if report.is_healthy]
 
     def _lease_need(
         self, key: ReplicaKey, users: Sequence[ImageInfo], is_complete: bool

@@ -31,6 +31,10 @@ class _RelayedGrantor(NamedTuple):
     target: str
     core: PeerClient
 
+    @property
+    def is_unresponsive(self) -> bool:
+        return self.core.is_unresponsive
+
     def call(
         self,
         route: PeerRoute[LeaseRequest, LeaseResponse],

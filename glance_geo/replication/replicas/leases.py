@@ -331,6 +331,10 @@ class Grantor(Protocol):
     def site(self) -> str:
         """The name of the node's site."""
 
+    @property
+    def is_unresponsive(self) -> bool:
+        """Whether a request would probably wait for a timeout."""
+
     def call(
         self,
         route: PeerRoute[LeaseRequest, LeaseResponse],
@@ -365,17 +369,23 @@ class LeaseNeed:
         )
 
 
+class LeasePending(errors.ImageDataUnavailable):
+    """A node is still verifying its replica, and may grant a lease soon."""
+
+
 @dataclasses.dataclass
 class LeaseOutcome:
     """The responses to the lease requests for one replica.
 
     :ivar grantors: the node that granted a lease, by site
     :ivar refusals: (site, reason) for each request that obtained no lease
+    :ivar is_pending: a node is still verifying its replica
     """
 
     need: LeaseNeed
     grantors: dict[str, Grantor] = dataclasses.field(default_factory=dict)
     refusals: list[tuple[str, str]] = dataclasses.field(default_factory=list)
+    is_pending: bool = False
 
     @property
     def is_sufficient(self) -> bool:
@@ -421,22 +431,24 @@ class LeaseClient:
         self._site = site
 
     def acquire(
-        self, need: LeaseNeed, candidates: Sequence[Grantor]
+        self, need: LeaseNeed, candidates: Iterable[Grantor]
     ) -> list[str]:
         """Obtain the leases for one replica; return the granting sites.
 
         :param candidates: the nodes to ask, best first
-        :raises ImageDataUnavailable: too few sites granted a lease
+        :raises ImageDataUnavailable: too few sites granted a lease; it is a
+            ``LeasePending`` if the request is worth repeating soon
         """
         (outcome,) = self.acquire_all({need: candidates}, can_wait=False)
         if not outcome.is_sufficient:
-            raise errors.ImageDataUnavailable(
-                outcome.describe_failure(self._site)
-            )
+            reason = outcome.describe_failure(self._site)
+            if outcome.is_pending:
+                raise LeasePending(reason)
+            raise errors.ImageDataUnavailable(reason)
         return sorted(outcome.grantors)
 
     def acquire_all(
-        self, candidates: Mapping[LeaseNeed, Sequence[Grantor]], can_wait: bool
+        self, candidates: Mapping[LeaseNeed, Iterable[Grantor]], can_wait: bool
     ) -> list[LeaseOutcome]:
         """Request leases until each need is met or has no candidates left.
 
@@ -490,6 +502,7 @@ def _record_result(
     if result is True:
         outcome.grantors[node.site] = node
         return
+    outcome.is_pending |= result is False
     reason = (
         f'site {node.site} is still verifying its replica'
         if result is False

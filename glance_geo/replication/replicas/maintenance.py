@@ -21,6 +21,7 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.interfaces.records import RecordReader, RecordWriter
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.replicas.eviction import EvictionKind
 from glance_geo.core.status import ScrubStatus
 from glance_geo.replication.replicas.eviction import CapacityChecker, Evictor
 from glance_geo.replication.replicas.inventory import ReplicaInventory
@@ -36,7 +37,7 @@ LOG = logging.getLogger(__name__)
 
 # Minimum interval between attempts to free space under disk pressure.
 _PRESSURE_SECONDS = 20.0
-# How long an upload waits for space, and how often it polls.
+# How long a writer waits for space, and how often it polls.
 _WAIT_SECONDS = 30.0
 _POLL_SECONDS = 0.1
 
@@ -108,7 +109,8 @@ class ChunkGarbageCollector:
     :param incomplete: called with the image ID of each replica that turns out
         to be incomplete
     :ivar error: why the last garbage collection or check failed, or None
-    :ivar has_evicted: whether the last run evicted a replica
+    :ivar may_free_more: whether the last run evicted data, or is waiting for a
+        lease
     """
 
     def __init__(
@@ -131,7 +133,9 @@ class ChunkGarbageCollector:
         self._released = released
         self._incomplete = incomplete
         self.error: str | None = None
-        self.has_evicted = False
+        self.may_free_more = False
+        # Whether evicted data still counts as live, for lack of a collection.
+        self._has_garbage = False
         # The evictable replicas, and whether they changed since the last run.
         self._evictable = _ReplicaKeys()
         self._evictable_changed = True
@@ -154,10 +158,12 @@ class ChunkGarbageCollector:
 
         :param name: the image ID under which the replicas are stored
         """
-        self._evictable_changed |= self._evictable.replace(
-            name,
-            {replica.manifest for replica in self._evictor.evictable([name])},
-        )
+        manifests = {
+            replica.manifest
+            for replica in self._evictor.evictable([name])
+            if replica.kind is not EvictionKind.LAST_IN_TRASH
+        }
+        self._evictable_changed |= self._evictable.replace(name, manifests)
 
     def collect(self, always: bool = True) -> Any:
         """Run one garbage collection of the chunk store.
@@ -175,13 +181,12 @@ class ChunkGarbageCollector:
         for name in self._releaser.release_due(always):
             self.update_evictable(name)
         self._released()
-        evictions = self._evictor.stats.replicas
-        self._evictor.free_space(
+        self.may_free_more = self._evictor.free_space(
             self._evictable.images(),
             self._capacity.space_needed,
             self._capacity.capacity().pending,
         )
-        self.has_evicted = self._evictor.stats.replicas > evictions
+        self._has_garbage |= self.may_free_more
         # Run to refresh the statistics, which include the evictable bytes.
         always |= self._evictable_changed
         self._evictable_changed = False
@@ -194,13 +199,15 @@ class ChunkGarbageCollector:
                 self._fetcher.close_sessions()
             result = self._store.collect(
                 self._evictable,
-                always,
+                always or self._has_garbage,
                 {key: shard.has for key, shard in trimmed.items()},
             )
             self.error = None
         except errors.GeoError as error:
             self.error = str(error)
             raise
+        if result.ran:
+            self._has_garbage = bool(result.blocked)
         if result.ran and not result.blocked:
             # These replicas may have been counted while they were complete.
             for image, _ in trimmed:
@@ -212,6 +219,18 @@ class ChunkGarbageCollector:
             self.recheck_replicas()
             self._damage = damage
         return result
+
+    def purge_trash(self) -> bool:
+        """Purge images from the trash early; return True if another run may
+        free their space.
+
+        Nothing is purged while garbage collection fails, because a purge would
+        then free no space.
+        """
+        if self._has_garbage:
+            return False
+        self._has_garbage = self._evictor.purge_trash()
+        return self._has_garbage
 
     def _recount(self, name: str) -> None:
         """Recount the replicas under an image ID, and pull missing required
@@ -241,10 +260,11 @@ class ChunkGarbageCollector:
         required.
 
         They block garbage collection, because their live chunks are unknown.
+        Such a replica cannot be restored from the trash either.
         """
         for replica in self._evictor.evictable(blocked):
             try:
-                self._evictor.evict(replica)
+                self._evictor.evict(replica, may_purge=True)
             except errors.GeoError as error:
                 self._inventory.mark_damaged(
                     replica.image,
@@ -257,7 +277,7 @@ class StoreMaintenance:
     """Runs garbage collection and compaction of the chunk store.
 
     They run periodically, more often under disk pressure, and immediately if
-    an upload or an operator is waiting for space.
+    a writer or an operator is waiting for space.
 
     :param interval: seconds between garbage collections
     :param rate: bytes per second that compaction copies; 0 is unlimited
@@ -282,9 +302,11 @@ class StoreMaintenance:
         self.task = runtime.task('gc', self._round)
         self._rounds = 0
         self._is_in_round = False
-        # Whether an upload is waiting for space, and whether the current round
-        # was started for one and so compacts without a rate limit.
-        self._is_upload_waiting = self._is_urgent = False
+        # For each writer that is waiting for space: whether it stores a
+        # replica rather than an upload.
+        self._writers: list[bool] = []
+        # Whether the current round compacts without a rate limit for them.
+        self._is_urgent = False
         # Whether a caller is waiting for a garbage collection.
         self._is_awaited = False
         self._pressure_backoff = Backoff(_PRESSURE_SECONDS, interval)
@@ -292,27 +314,38 @@ class StoreMaintenance:
         self._failed_attempts = 0
         self._backoff_until = 0.0
 
+    def has_waiting_writer(self) -> bool:
+        """Return True while a call of ``free_space`` is waiting."""
+        return bool(self._writers)
+
     def _round(self) -> float:
         """Run garbage collection and compaction; return the next delay in
         seconds.
         """
-        self._is_in_round, self._is_urgent = True, self._is_upload_waiting
-        self._is_upload_waiting = False
-        self.task.attempt(
+        self._is_in_round, self._is_urgent = True, bool(self._writers)
+        is_collected = self.task.attempt(
             'Collection', lambda: self._collector.collect(always=False)
         )
         self.task.attempt('Compaction', self.compact)
+        repeats = (
+            is_collected and self._is_urgent and self._needs_another_round()
+        )
         self._is_in_round = False
-        if (
-            self._is_urgent
-            and self._collector.has_evicted
-            and not self._has_space()
-        ):
-            # Other images share the evicted chunks, so the upload needs more.
-            self._is_upload_waiting = True
-            return 0.0
+        if repeats:
+            return _POLL_SECONDS
         self._rounds += 1
         return self._interval
+
+    def _needs_another_round(self) -> bool:
+        """Return True if a waiting writer can still obtain space. Purges the
+        trash early if an upload cannot obtain it in any other way.
+        """
+        capacity = self._store.capacity()
+        blocked = [w for w in self._writers[:] if capacity.free_for(w) <= 0]
+        if blocked and self._collector.may_free_more:
+            return True  # Other images may share the evicted chunks.
+        only_replicas = all(blocked)
+        return not only_replicas and self._collector.purge_trash()
 
     def collect(self) -> Any:
         """Run a full garbage collection now and return the chunk store's
@@ -338,9 +371,9 @@ class StoreMaintenance:
             rate = 0.0 if self._is_urgent else self._rate
 
         def stopped() -> bool:
-            # A rate-limited compaction yields to a waiting upload or caller.
+            # A rate-limited compaction yields to a waiting writer or caller.
             return self.task.stopping or bool(
-                rate and (self._is_upload_waiting or self._is_awaited)
+                rate and (self._writers or self._is_awaited)
             )
 
         return self._store.compact(
@@ -348,34 +381,37 @@ class StoreMaintenance:
         )
 
     # -- disk pressure ----------------------------------------------------
-    def free_space(self) -> bool:
-        """Free space for a blocked upload, waiting for up to 30 seconds.
+    def free_space(self, is_replica: bool) -> bool:
+        """Free space for a blocked writer, waiting for up to 30 seconds.
 
-        After a failure, calls in the next 20 seconds do not wait.
+        After a timeout, calls in the next 20 seconds do not wait.
 
-        :returns: True if uploads have enough space again
+        :param is_replica: the data is also stored elsewhere, so the trash is
+            not purged for it
+        :returns: True if the writer has enough space again
         """
         if self._clock.monotonic() >= self._backoff_until:
-            # The current round may already be past its eviction step.
-            last = self._rounds + 1 + self._is_in_round
-            deadline = self._clock.monotonic() + _WAIT_SECONDS
-            self._is_upload_waiting = True
-            self.task.wake()
-            while (
-                not self._has_space()
-                and self._rounds < last
-                and self._clock.monotonic() < deadline
-            ):
-                self.task.pause(_POLL_SECONDS)
-        if self._has_space():
-            return True
-        self._backoff_until = self._clock.monotonic() + _PRESSURE_SECONDS
-        return False
+            self._writers.append(is_replica)
+            try:
+                self._wait_for_space(is_replica)
+            finally:
+                self._writers.remove(is_replica)
+        return self._store.capacity().free_for(is_replica) > 0
 
-    def _has_space(self) -> bool:
-        """Return True if more than half of the upload reserve is free."""
-        capacity = self._store.capacity()
-        return capacity.free_for_uploads > capacity.reserve // 2
+    def _wait_for_space(self, is_replica: bool) -> None:
+        # The current round may already be past its eviction step.
+        last = self._rounds + 1 + self._is_in_round
+        deadline = self._clock.monotonic() + _WAIT_SECONDS
+        self.task.wake()
+        while self._rounds < last:
+            capacity = self._store.capacity()
+            # The margin keeps the writer from asking again at once.
+            if capacity.free_for(is_replica) > capacity.reserve // 2:
+                return
+            if self._clock.monotonic() >= deadline:
+                self._backoff_until = deadline + _PRESSURE_SECONDS
+                return
+            self.task.pause(_POLL_SECONDS)
 
     def check_disk_pressure(self) -> None:
         """Start garbage collection early, with backoff, if the store is nearly

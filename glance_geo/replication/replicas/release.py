@@ -114,7 +114,7 @@ class Releaser:
             if name not in self.in_trash:
                 LOG.info(
                     'Image %s is in the trash: this node keeps its data until '
-                    'the trash period ends, or until it needs the space',
+                    'the trash period ends, or an upload needs the space',
                     name,
                 )
             self.in_trash[name] = min(deletions)

@@ -107,6 +107,15 @@ class CatchUpResponse(Result, frozen=True):
     is_done: bool
 
 
+class SpaceRequest(Message, frozen=True):
+    """Requests space in a full chunk store.
+
+    :ivar is_replica: the data is also stored elsewhere, unlike an upload
+    """
+
+    is_replica: bool = False
+
+
 class FreedSpace(Result, frozen=True):
     """Reports whether the agent could free space in the chunk store."""
 
@@ -335,7 +344,7 @@ WIDEN_PLACEMENT = LocalRoute(
 )
 CLAIM_HOME = LocalRoute('/claim', ImageQuery, Empty, LocalPool.CLAIM)
 CATCH_UP = LocalRoute('/catch-up', CatchUpRequest, CatchUpResponse)
-FREE_SPACE = LocalRoute('/room', Empty, FreedSpace, LocalPool.SPACE)
+FREE_SPACE = LocalRoute('/room', SpaceRequest, FreedSpace, LocalPool.SPACE)
 
 STATUS = LocalRoute('/status', Empty, AgentStatus)
 LINKS = LocalRoute('/links', LinksRequest, Links)

@@ -390,8 +390,8 @@ class ChunkStore(StoreState):
 
         :param project: project to deduplicate with; '' for the data that all
             projects share
-        :param is_replica: True if the session writes replicas from other
-            sites, which must not use the space reserved for uploads
+        :param is_replica: True if the data is also stored elsewhere, so that
+            it must not use the space reserved for uploads
         :raises StoreFull: there is not enough free space
         :raises StoreUnusable: the disk was unmounted or is not writable
         """

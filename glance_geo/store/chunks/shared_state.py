@@ -73,8 +73,8 @@ class StoreState:
         a rebuild
     :param upload_share: fraction of the capacity that is reserved for uploads,
         which replicas from other sites must not use
-    :ivar request_space: called when an upload does not fit; returns True if
-        space was freed
+    :ivar request_space: asks the agent to free space, and waits for it. The
+        argument is True for a replica, and False for an upload.
     :ivar sweep_roots: while this process collects garbage, the (image id,
         manifest hash) of the images whose chunks the run keeps; else None
     """
@@ -90,7 +90,7 @@ class StoreState:
         self.directory = StoreDirectory(path, owner)
         self.path = self.directory.path
         self.limit = limit
-        self.request_space: Callable[[], bool] = lambda: False
+        self.request_space: Callable[[bool], None] = lambda _: None
         self.sweep_roots: Container[tuple[str, bytes]] | None = None
         self._upload_share = upload_share
         is_rebuilding = index != self.directory.index.name
@@ -182,18 +182,17 @@ class StoreState:
         """Check that more data can be written, and return the store's
         capacity.
 
-        If the store is too full for an upload, this first tries to free space.
+        If the store is too full, this first tries to free space.
 
-        :param copies: True for replicas from other sites, which must not use
-            the space reserved for uploads
+        :param copies: True for data that is also stored elsewhere, which must
+            not use the space reserved for uploads
         :raises StoreFull: the disk is full, or the store's size limit is
             reached
         """
         try:
             return self._check_space(copies)
         except errors.StoreFull:
-            if copies or not self.request_space():
-                raise
+            self.request_space(copies)
             return self._check_space(copies)
 
     def _check_space(self, copies: bool) -> Capacity:

@@ -50,9 +50,7 @@ class PinReferences:
     """Seconds that a pin may exist without a reference before it is removed.
     """
     gc_seconds = 3600.0
-    """Minimum seconds between IPFS garbage collections that free space for
-    replicas.
-    """
+    """Minimum seconds between IPFS garbage collections that free space."""
 
     def __init__(self, node: IPFSNode, store: str):
         self._node = node
@@ -93,33 +91,34 @@ class PinReferences:
     def _name(ref: PinReference) -> str:
         return f'{ref.cid}.{ref.image}.{ref.nonce}'
 
-    def check_space(self, size: int) -> None:
-        """Check that the IPFS repository has space for a replica.
+    def check_space(self, size: int, is_replica: bool = True) -> None:
+        """Check that the IPFS repository has space for a file.
 
-        Replicas must not use the share of the repository that is reserved for
-        uploads. If the replica does not fit, the IPFS node's garbage
-        collection runs first, at most once an hour.
+        If the file does not fit, the IPFS node's garbage collection runs
+        first, at most once an hour. Kubo itself would exceed its limit.
 
-        :param size: size of the replica in bytes
-        :raises StoreFull: the replica does not fit
+        :param size: size of the file in bytes; 0 if unknown
+        :param is_replica: False for an upload, which may also use the share of
+            the repository that is reserved for uploads
+        :raises StoreFull: the file does not fit
         """
         used, max_bytes = self._node.space()
         capacity = Capacity(
             used, max_bytes, int(max_bytes * UPLOAD_RESERVE_FRACTION)
         )
-        if not max_bytes or size <= capacity.free_for_replicas:
+        free = capacity.free_for(is_replica)
+        if not max_bytes or size <= free:
             return
         if time.monotonic() >= self._gc_due:
             # Rate-limited, because it scans the entire repository.
             self._gc_due = time.monotonic() + self.gc_seconds
             self._node.collect()
-            self.check_space(size)
+            self.check_space(size, is_replica)
             return
         raise errors.StoreFull(
-            f'IPFS node {self._node.address} has no space for a replica of '
-            f'{units.size(size)}: only '
-            f'{units.size(max(0, capacity.free_for_replicas))} are available '
-            f'for replicas. The repository uses {units.size(used)} of the '
+            f'IPFS node {self._node.address} has no space for a file of '
+            f'{units.size(size)}: only {units.size(max(0, free))} are '
+            f'available. The repository uses {units.size(used)} of the '
             f'{units.size(max_bytes)} that Datastore.StorageMax allows, of '
             f'which {units.size(capacity.reserve)} are reserved for uploads'
         )

@@ -93,25 +93,6 @@ class _Leaves:
             )
 
 
-def check_space(node: IPFSNode, size: int) -> None:
-    """Check that ``size`` more bytes fit within the IPFS repository's size
-    limit.
-
-    Kubo itself would reject the upload only later, or exceed the limit.
-
-    :raises StoreFull: the repository would reach its limit
-    """
-    used, max_bytes = node.space()
-    if max_bytes and used + size >= max_bytes:
-        raise errors.StoreFull(
-            f'IPFS node {node.address} has no space for an upload of '
-            f'{size >> 20} MiB: its repository uses {used >> 20} MiB of the '
-            f'{max_bytes >> 20} MiB that Datastore.StorageMax allows. Run '
-            '"glance-geo ipfs gc" to remove unpinned data, or raise the '
-            'limit'
-        )
-
-
 def write(
     node: IPFSNode,
     refs: PinReferences,
@@ -135,7 +116,7 @@ def write(
         kept
     :raises StoreFull: the repository is full; nothing is kept
     """
-    check_space(node, size)
+    refs.check_space(size, is_replica=False)
     with ImageBody(image, source, size, hashing_algo, verifier) as body:
         leaves = _Leaves(body, body.create_executor(1))
         try:

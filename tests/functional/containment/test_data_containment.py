@@ -336,6 +336,10 @@ def test_p10_an_eviction_needs_a_core_lease_or_two_edge_leases(make_cloud):
         assert not shop.has(image)
 
 
+def evictable(node):
+    return node.agent.chunks.evictor.evictable(node.store.images_after('', 99))
+
+
 def test_p10_an_alias_does_not_make_a_restored_image_evictable(cloud):
     paris, _, thief = cloud
     root = create(thief)
@@ -345,7 +349,7 @@ def test_p10_an_alias_does_not_make_a_restored_image_evictable(cloud):
     send(thief, paris, image=ALIAS)
     uploads.delete(paris.records, IMAGE)
     create_alias(paris, root, id=RESTORED)
-    assert not paris.agent.chunks.evictor.evictable()
+    assert not evictable(paris)
 
 
 @pytest.mark.parametrize('is_home', [False, True])
@@ -356,7 +360,7 @@ def test_p10_narrowing_removes_no_replica(cloud, is_home):
     narrow = properties(geo_policy='local', geo_zones='thief')
     thief.records.update('image', image, lambda _: narrow)
     assert_survives(cloud, paris, image)
-    assert bool(paris.agent.chunks.evictor.evictable()) == is_home
+    assert bool(evictable(paris)) == is_home
 
 
 # -- malformed values ---------------------------------------------------------

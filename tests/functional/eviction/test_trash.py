@@ -62,7 +62,7 @@ def revert(node, since, *options, format='json'):
 
 
 def squeeze(cloud, node):
-    """Make a node free all the space that it may free."""
+    """Make a node evict all the data that it may evict."""
     node.restart(geo_store_size_limit=1)
     cloud.sleep(30)
     node.attempt('store', 'gc')
@@ -308,7 +308,7 @@ def test_a_rotation_of_backups_leaves_space_for_other_projects(
     paris.images.of('other').create(noise(20, 12 * MB))
     kept = [image for image in backups if paris.has(image)]
     assert kept in (backups[-1:], backups[-2:])
-    assert paris.has(cached)
+    assert not paris.has(cached)
     settle(cloud)
     assert restorable(rennes) == {i for i in backups if paris.has(i)}
 
@@ -335,9 +335,10 @@ def test_p10_another_edge_sites_deletion_stays_and_counts_as_usage(cloud):
     ]
     assert usage == [MB + 12, MB + 12, MB]
     squeeze(cloud, paris)
-    assert restorable(rennes) == {by_edge, own}
     with pytest.raises(RequestFailed, match='413'):
         paris.images.create(noise(3, 4 * MB))
+    settle(cloud)
+    assert restorable(rennes) == {by_edge, own}
     assert paris.has(by_edge)
 
 
@@ -352,6 +353,8 @@ def test_the_scrubber_does_not_restore_an_image_that_was_purged_early(
         paris.api.db.image_update(context, image, status, purge_props=True)
         settle(cloud)
     squeeze(cloud, paris)
+    paris.images.create(b'an upload purges the oldest deletion')
+    settle(cloud)
     paris.api.db.image_restore(context, kept)
     assert paris.images.download(kept)
     with pytest.raises(exception.Conflict, match='purged'):

@@ -2,6 +2,8 @@
 """P9, P8: progress and capacity checks for IPFS files pinned at a site."""
 
 import dataclasses
+import io
+from unittest import mock
 
 import pytest
 from geolab.uploads import KEY
@@ -18,6 +20,7 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend, IPFSStore
+from glance_geo.store.ipfs import writing
 from glance_geo.store.ipfs.pins import PinReferences
 from tests.support.agents.report_helpers import watch
 from tests.support.image_data.chunks import IMAGE, OTHER
@@ -232,6 +235,17 @@ def test_capacity_check_collects_garbage_and_reserves_space():
     PinReferences(Node(900, 500), 'swarm').check_space(400)
     with pytest.raises(errors.StoreFull, match='reserved for uploads'):
         PinReferences(Node(500, 0), 'swarm').check_space(470)
+
+
+def test_an_upload_collects_garbage_and_may_use_the_reserve():
+    class Accepted(Exception):
+        pass
+
+    node = Node(1000, 500)
+    node.add = mock.Mock(side_effect=Accepted)
+    pins = PinReferences(node, 'swarm')
+    with pytest.raises(Accepted):
+        writing.write(node, pins, IMAGE, 'n', io.BytesIO(), 470, 'sha512')
 
 
 def test_p8_repair_does_not_undo_a_concurrent_unpin():
