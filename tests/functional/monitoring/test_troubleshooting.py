@@ -246,6 +246,18 @@ def replica_does_not_fit(at):
     )
 
 
+@provokes('A full store puts the trash at risk')
+def trash_is_at_risk(at):
+    at.paris.restart(geo_store_size_limit=2)
+    image = at.paris.images.create(at.rng.randbytes(2 * MB))
+    at.paris.images.delete(image)
+    return Fault(
+        at.paris,
+        output_of(at.paris, 'check'),
+        before=lambda: at.paris.run('trash', 'purge', image),
+    )
+
+
 @provokes('The metadata disk is full')
 def metadata_disk_is_full(at):
     directory = at.request.getfixturevalue('disk')('metadata', 100)
