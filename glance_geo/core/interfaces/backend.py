@@ -178,7 +178,8 @@ class MetadataBackend(abc.ABC):
 
         The identifier changes after any event that may have undone writes to
         which the backend had assigned sequence numbers, such as a restore from
-        backup or a failover.
+        backup or a failover. At the latest, it changes when ``put`` is called
+        with it, and that call is rejected.
         """
         return ''
 

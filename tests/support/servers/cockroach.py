@@ -96,9 +96,12 @@ def _program(name):
 
 
 class PostgreSQL:
-    """One server on a port of its own, at SERIALIZABLE."""
+    """One server on a port of its own, at SERIALIZABLE.
 
-    def __init__(self, *options):
+    :param primary: the server of which this one is an asynchronous standby
+    """
+
+    def __init__(self, *options, primary=None):
         self.directory = Path(tempfile.mkdtemp(prefix='geo-postgres-'))
         # It refuses to run as root.
         self._user = 'postgres' if os.getuid() == 0 else None
@@ -106,18 +109,18 @@ class PostgreSQL:
             pwd.getpwnam(self._user)
             shutil.chown(self.directory, self._user, self._user)
         self._data = self.directory / 'data'
+        if primary is None:
+            program = 'initdb'
+            arguments = '-A trust -E UTF8 --locale=C.UTF-8'
+        else:
+            program = 'pg_basebackup'
+            arguments = f'-R -c fast -h 127.0.0.1 -p {primary.port}'
         self._run(
-            _program('initdb'),
-            '-D',
-            self._data,
-            '-A',
-            'trust',
-            '-U',
-            'root',
-            '-E',
-            'UTF8',
-            '--locale=C.UTF-8',
+            _program(program),
+            f'--pgdata={self._data}',
+            '--username=root',
             '--no-sync',
+            *arguments.split(),
         )
         self.port = free_port()
         self._options = options

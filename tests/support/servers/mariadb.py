@@ -37,10 +37,10 @@ class MariaDB:
         if not self._peers:
             mariadb.install(self.directory, _PASSWORD)
 
-    def start(self):
+    def start(self, *options):
         """Start the server, and wait until it has caught up."""
         peers = [peer.node for peer in self._peers if peer is not self]
-        argv = mariadb.command(self.directory, self.node, peers)
+        argv = [*mariadb.command(self.directory, self.node, peers), *options]
         log = self.directory / 'log'
         self._process = processes.start(self.directory, 'mariadb', argv, log)
         self.wait_ready()
@@ -71,9 +71,9 @@ class MariaDB:
         self.kill()
         shutil.rmtree(self.directory, ignore_errors=True)
 
-    def execute(self, statement, database=None):
-        """Run a statement as the administrator, and return its rows."""
-        with pymysql.connect(
+    def connect(self, database=None):
+        """Return a connection of the administrator."""
+        return pymysql.connect(
             host=self.node.host,
             port=self.node.port,
             user='glance',
@@ -81,7 +81,11 @@ class MariaDB:
             database=database,
             autocommit=True,
             ssl_disabled=True,
-        ) as connection:
+        )
+
+    def execute(self, statement, database=None):
+        """Run a statement as the administrator, and return its rows."""
+        with self.connect(database) as connection:
             cursor = connection.cursor()
             cursor.execute(statement)
             return cursor.fetchall()

@@ -27,8 +27,14 @@ from glance_geo.core.interfaces.backend import (
 )
 from glance_geo.core.interfaces.backend_state import BackendState, StateReader
 from glance_geo.db import sql_url
+from glance_geo.db.backends.sql import (
+    generations,
+    scratch,
+    tables,
+    transactions,
+    writes,
+)
 from glance_geo.db.backends.sql import ranges as range_queries
-from glance_geo.db.backends.sql import scratch, tables, transactions, writes
 from glance_geo.db.backends.sql.tables import ENTRIES, NUMBERS, TERMS
 from glance_geo.db.sql import error_translation
 
@@ -115,7 +121,7 @@ class SQLBackend(MetadataBackend, StateReader):
     def renew_generation(self) -> None:
         self._transactions.run(
             lambda connection: connection.execute(
-                NUMBERS.update().values(life=uuid.uuid4().hex[:12])
+                NUMBERS.update().values(life=generations.create(connection))
             )
         )
 
@@ -222,9 +228,22 @@ class SQLBackend(MetadataBackend, StateReader):
         generation: str | None = None,
     ) -> PutResult:
         arguments = key, value, token, list(terms), numbered, generation
-        return self._transactions.run(
-            lambda connection: writes.put(connection, *arguments)
-        )
+
+        def work(connection: sa.Connection) -> PutResult | None:
+            # A database that all sites share is the only copy of its records,
+            # so no site can have a write that it has lost.
+            if (
+                generation
+                and Trait.REPLICATES not in self.traits
+                and writes.replace_if_outdated(connection, generation)
+            ):
+                return None  # Raising would roll the new generation back.
+            return writes.put(connection, *arguments)
+
+        result = self._transactions.run(work)
+        if result is None:
+            raise errors.StaleToken(key)
+        return result
 
     def delete(self, key: str, token: Any = None) -> None:
         self._transactions.run(

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Defines the tables for entries, index terms and the write counter."""
 
-import uuid
 from typing import Any
 
 import sqlalchemy as sa
 
+from glance_geo.db.backends.sql import generations
 from glance_geo.db.sql import call_context
 
 
@@ -103,5 +103,5 @@ def create(connection: sa.Connection) -> None:
     # Unlike a read, this also shows that the user may write.
     connection.execute(NUMBERS.update().where(sa.false()).values(put=0))
     if not connection.execute(NUMBERS.select()).first():
-        life = uuid.uuid4().hex[:12]
+        life = generations.create(connection)
         connection.execute(NUMBERS.insert().values(only=1, put=0, life=life))

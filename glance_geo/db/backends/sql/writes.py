@@ -22,7 +22,7 @@ from glance_geo.core.interfaces.backend import (
     Term,
 )
 from glance_geo.core.user_messages import describe_record
-from glance_geo.db.backends.sql import tables
+from glance_geo.db.backends.sql import generations, tables
 from glance_geo.db.backends.sql.tables import ENTRIES, NUMBERS, TERMS
 
 # PostgreSQL limits a row of an index to 2704 bytes, including its headers.
@@ -53,6 +53,20 @@ _MYSQL_COUNT = _COUNTER.values(put=sa.func.last_insert_id(_NEXT))
 
 def _unpacked(terms: bytes) -> set[Posting]:
     return {(index, term) for index, term in msgpack.unpackb(terms)}
+
+
+def replace_if_outdated(connection: sa.Connection, generation: str) -> bool:
+    """Begin a new generation if the server may lack writes of ``generation``.
+
+    :returns: True if the caller must not write under ``generation``
+    """
+    latest = generations.create(connection)
+    if generations.is_valid(generation, latest):
+        return False
+    connection.execute(
+        _COUNTER.values(life=latest), {'generation': generation}
+    )
+    return True
 
 
 def put(
