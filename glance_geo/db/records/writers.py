@@ -206,10 +206,15 @@ class NumberingWriter:
         """Store a new incarnation; return False if another process did so
         first.
         """
+        last = self._backend.last_number()
+        # If another process was first, that number may be of the next
+        # incarnation, and would hide a lost write that has the same number.
+        if self._backend.get(self._key) != entry:
+            return False
         if stored is not None:
             # Keep the old incarnation in the version vector, so that other
             # sites learn of its writes.
-            self._ended(stored.incarnation, self._backend.last_number())
+            self._ended(stored.incarnation, last)
         order = stored and topology.incarnation_order(stored.incarnation)
         self._order = max(self._order, order or 0)
         fresh = Identity(

@@ -154,3 +154,25 @@ def test_p4_damaged_incarnation_is_replaced(value):
     assert again.replication.incarnation != store.replication.incarnation
     again.create('image', 'j', lambda present: {'name': 'x'})
     assert set(again.replication.vector()) == {again.replication.incarnation}
+
+
+def test_p4_an_ended_incarnation_gets_no_number_of_the_next_one(monkeypatch):
+    """Two processes notice a failover, and one writes before the other ends
+    the old incarnation. A peer may have a lost write with the same number.
+    """
+    backend = MemoryBackend()
+    slow, fast = RecordStore(backend, 'paris'), RecordStore(backend, 'paris')
+    (old,) = slow.create('image', 'i', lambda present: {'name': 'x'}).context
+    backend.renew_generation()
+    read = backend.last_number
+
+    def overtaken():
+        monkeypatch.undo()
+        fast.create('image', 'j', lambda present: {'name': 'x'})
+        return read()
+
+    monkeypatch.setattr(backend, 'last_number', overtaken)
+    assert slow.replication.vector() == {
+        old: 1,
+        fast.replication.incarnation: 2,
+    }
