@@ -15,6 +15,12 @@ NodeName = NewType('NodeName', str)
 """A node name of the form ``<site>/<node>``, which is unique in the cluster.
 """
 
+REISSUED = 'moved.+'
+"""Prefix of an incarnation that a core site has derived for writes with reused
+dots (``core.records.reused_dots``). Replication ignores such an incarnation,
+but its values are still attributed to the site that wrote them.
+"""
+
 _ORDER = re.compile(r'[1-9][0-9]{0,12}', re.ASCII)
 
 
@@ -36,7 +42,7 @@ def incarnation_site(incarnation: str) -> str:
     """Return the site part of an incarnation, which is a writer ID of the form
     ``<site>.<id>``.
     """
-    return incarnation.rpartition('.')[0]
+    return incarnation.removeprefix(REISSUED).rpartition('.')[0]
 
 
 def next_incarnation(site: str, order: int) -> str:

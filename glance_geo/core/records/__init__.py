@@ -28,4 +28,5 @@ merged.
 - ``access``: whether a change of placement allows more sites
 - ``uploads``: keeps the first upload of an image, and saves a second one
 - ``versions``: computes a record from its signed versions
+- ``reused_dots``: recovers different writes that have the same dot
 """

@@ -27,7 +27,7 @@ from glance_geo.core.records.families import (
 )
 from glance_geo.core.records.record import Dot, Record
 from glance_geo.core.records.site_properties import site_of_field
-from glance_geo.core.topology import incarnation_site, site_of
+from glance_geo.core.topology import site_of
 
 SITES_MAXIMUM = 4096
 NAME = re.compile(r'[^\x00-\x1f\x7f]{1,255}')
@@ -511,5 +511,7 @@ def exclusive_writer(record: Record, name: str, value: Any) -> str | None:
 def is_written_by(dot: Dot, site: str) -> bool:
     """Return True if the write that ``dot`` identifies was made by the given
     site.
+
+    A reissued dot gives its site no rights, so it does not count.
     """
-    return (incarnation_site(dot[0]) or dot[0]) == site
+    return (dot[0].rpartition('.')[0] or dot[0]) == site

@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 from glance_geo.core.records.observed_time import START_US
 from glance_geo.core.roles import Credential, Role
-from glance_geo.core.topology import incarnation_site
+from glance_geo.core.topology import REISSUED, incarnation_site
 
 Dot = tuple[str, int]
 """The unique ID of one write: (site incarnation, counter)."""
@@ -293,6 +293,11 @@ class Unavailable(Unreadable):
 
     The record may not exist. A later read can succeed.
     """
+
+
+def is_anonymous(dot: Dot) -> bool:
+    """Return True for a synthetic dot that stands for no site's write."""
+    return dot[0].startswith(NO_SITE) and not dot[0].startswith(REISSUED)
 
 
 def covers(context: Mapping[str, int], dot: Dot) -> bool:

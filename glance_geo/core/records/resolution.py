@@ -37,7 +37,6 @@ from glance_geo.core.records.families import (
     TAGS,
 )
 from glance_geo.core.records.record import (
-    NO_SITE,
     REMOVED,
     Context,
     Dot,
@@ -45,6 +44,7 @@ from glance_geo.core.records.record import (
     Sibling,
     Siblings,
     covers,
+    is_anonymous,
     join,
 )
 
@@ -303,7 +303,7 @@ def conflicts(record: Record) -> dict[str, list[dict[str, Any]]]:
         if not _differ(
             value.data
             for dot, value in siblings.items()
-            if not dot[0].startswith(NO_SITE)
+            if not is_anonymous(dot)
         ):
             continue
         ranked = _ranked(name, siblings)

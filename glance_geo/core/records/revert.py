@@ -19,7 +19,6 @@ from glance_geo.core.records.families import (
     TAGS,
 )
 from glance_geo.core.records.record import (
-    NO_SITE,
     REMOVED,
     Dot,
     Record,
@@ -28,6 +27,7 @@ from glance_geo.core.records.record import (
     SignedVersion,
     ValueRemoval,
     covers,
+    is_anonymous,
 )
 from glance_geo.core.records.resolution import resolve, resolved_values
 from glance_geo.core.topology import incarnation_site
@@ -128,7 +128,7 @@ class _Merge:
 
     def writers(self, name: str, dot: Dot) -> set[str]:
         """Return the sites that can be responsible for a new value."""
-        sites = set() if dot[0].startswith(NO_SITE) else {_site(dot)}
+        sites = set() if is_anonymous(dot) else {_site(dot)}
         # An edge origin can sign a value in the name of another site.
         value = self._after.fields[name][dot]
         signers = {

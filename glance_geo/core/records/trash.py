@@ -16,11 +16,11 @@ from typing import Any
 from glance_geo.core.records import resolution
 from glance_geo.core.records.authority import PURGED, origin_of
 from glance_geo.core.records.record import (
-    NO_SITE,
     DeletionReceipt,
     Record,
     Siblings,
     covers,
+    is_anonymous,
 )
 from glance_geo.core.topology import incarnation_site
 
@@ -146,7 +146,7 @@ def _deleting_site(
             if version.state.fields.get(field, {}).get(dot) == value
         }
         is_unproven = signers == {origin} != {site} and not is_core(origin)
-        if is_replayed or is_unproven or dot[0].startswith(NO_SITE):
+        if is_replayed or is_unproven or is_anonymous(dot):
             # The origin can sign a value in the name of another site.
             site = origin
         elif after.kind == 'image' and is_core(site):

@@ -19,7 +19,7 @@ The functions are pure, and expect verified signatures.
 
 import dataclasses
 import functools
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from glance_geo.core.records import (
@@ -77,12 +77,22 @@ def has_owners_rights(version: SignedVersion) -> bool:
 
 # -- the set of versions ------------------------------------------------------
 def unite(
-    versions: Versions, others: Iterable[SignedVersion]
+    versions: Versions,
+    others: Iterable[SignedVersion],
+    contradict: Callable[[Versions], object] = lambda pair: False,
 ) -> tuple[SignedVersion, ...]:
-    """Return the versions of two sets that no other version supersedes."""
+    """Return the versions of two sets that no other version supersedes.
+
+    :param contradict: returns a true value for a pair of versions that must
+        both be kept, whatever their version vectors say
+    """
+
+    def replaces(new: SignedVersion, old: SignedVersion) -> bool:
+        return _supersedes(new, old) and not contradict((new, old))
+
     for new in others:
-        if not any(_supersedes(old, new) for old in versions):
-            kept = (old for old in versions if not _supersedes(new, old))
+        if not any(replaces(old, new) for old in versions):
+            kept = (old for old in versions if not replaces(new, old))
             versions = (*kept, new)
     return tuple(versions)
 

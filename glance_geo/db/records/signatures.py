@@ -19,6 +19,7 @@ from glance_geo.core.records import (
     authority,
     codec,
     collisions,
+    reused_dots,
     revert,
     uploads,
     validation,
@@ -36,6 +37,7 @@ from glance_geo.core.records.record import (
 )
 from glance_geo.core.roles import Role
 from glance_geo.core.site_info import SiteInfo
+from glance_geo.core.topology import incarnation_site
 from glance_geo.core.user_messages import describe_name
 from glance_geo.db.records.entries import UNREADABLE, RecordEntries
 
@@ -352,7 +354,8 @@ class SignedMerge:
             if version.is_core
             and (
                 incoming.is_marker
-                or version in versions.unite(known, [version])
+                or version
+                in versions.unite(known, [version], reused_dots.find)
             )
             and self._signatures.is_revoked(version)
             and not self._signatures.is_core_site(version.signer.site)
@@ -379,13 +382,16 @@ class SignedMerge:
             *edits,
             *(v for v in incoming.versions if v not in demoted),
         ]
-        united = versions.unite(local.versions if local else (), received)
+        united = self._unite_versions(local, received)
         for version in {*versions.incomplete(united)}.intersection(received):
             raise errors.RecordUnauthorized(
                 f'the version that site {version.signer.site} signed refers '
                 'to writes that their own site has not signed'
             )
         merged = versions.derive(incoming, united).record
+        if self._is_core and reused_dots.find(united):
+            merged = reused_dots.recover(merged)
+            self.countersign.add(merged.id)
         if any(v in received and not v.is_core for v in united):
             _check_edge_limits(merged)
             self._check_alias(local, merged)
@@ -393,6 +399,32 @@ class SignedMerge:
             self.countersign.add(merged.id)
         # This site's signature replaces the versions whose role was changed.
         return self._signatures.countersign(merged) if edits else merged
+
+    def _unite_versions(
+        self, local: Record | None, received: versions.Versions
+    ) -> versions.Versions:
+        """Unite two sets of versions, without losing a write whose dot was
+        reused.
+
+        :raises RecordInvalid: this edge site must keep its own versions until
+            a core site has recovered such a write
+        """
+        known = local.versions if local else ()
+        united = versions.unite(known, received, reused_dots.find)
+        if self._is_core:
+            return united
+        for site in map(incarnation_site, reused_dots.find(united)):
+            # Another edge site must not be able to hold up a record here.
+            if local and (
+                site == self._records.site
+                or self._signatures.is_core_site(site)
+            ):
+                raise errors.RecordInvalid(
+                    f'site {site} has given the same number to two different '
+                    'changes of the record. Run "glance-geo audit" at a core '
+                    'site, which keeps both changes'
+                )
+        return versions.unite(known, received)
 
     def _check_alias(self, local: Record | None, merged: Record) -> None:
         """Reject an image in which an edge site lists others' data."""
