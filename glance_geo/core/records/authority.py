@@ -16,13 +16,14 @@ from typing import Any
 from glance_geo.core.records import (
     access,
     collisions,
+    field_gc,
     fields,
     image_fields,
     replica_index,
     uploads,
 )
 from glance_geo.core.records.families import LOCATIONS
-from glance_geo.core.records.record import Record
+from glance_geo.core.records.record import Record, Siblings
 from glance_geo.core.records.resolution import resolve, resolved_values
 from glance_geo.core.roles import Role
 from glance_geo.core.topology import site_of
@@ -32,6 +33,8 @@ PURGED = 'purged'
 REQUESTED_BY = 'requested_by'
 """Field of an image: the site on whose request another site made the write
 that set this field."""
+
+SITE_LOCAL_DENIAL = 'only a site itself can change its site-local locations'
 
 _ADMINISTRATIVE_FIELDS = ('retired', 'invited', 'zone', 'role')
 
@@ -45,14 +48,6 @@ def is_protected(record: Record) -> bool:
     """Return True for an image that has Glance's ``protected`` flag."""
     flags = record.fields.get('protected') if record.kind == 'image' else None
     return bool(flags and resolve('protected', flags))
-
-
-def is_site_local(record: Record, name: str) -> bool:
-    """Return True if a field of an image describes the state of one site."""
-    return record.kind == 'image' and any(
-        fields.exclusive_writer(record, name, value.data)
-        for value in record.fields.get(name, {}).values()
-    )
 
 
 def may_upload(base: Record, site: str) -> bool:
@@ -114,7 +109,7 @@ def denials(
     reasons = {
         name: reason
         for name in names
-        if (reason := _field_denial(base, after, site, name))
+        if (reason := _field_denial(base, before, after, site, name))
     }
     if base.kind != 'image':
         return reasons
@@ -139,7 +134,7 @@ def _owners(record: Record) -> str:
 
 
 def _field_denial(
-    base: Record, after: Record, site: str, name: str
+    base: Record, before: Record, after: Record, site: str, name: str
 ) -> str | None:
     old, new = (state.fields.get(name, {}) for state in (base, after))
     if base.kind == 'site':
@@ -147,18 +142,14 @@ def _field_denial(
         return _site_field_denial(name, added)
     if base.kind != 'image':
         return None
-    values = [value.data for value in (*old.values(), *new.values())]
-    is_origin = site == origin_of(base)
     if name == PURGED:
         return 'only a core site can purge an image at other sites'
-    if is_site_local(base, name) or is_site_local(after, name):
-        # The origin collects the tombstones of all fields.
-        if all(_belongs_to(site, base, name, value) for value in values) or (
-            is_origin and all(value['removed'] for value in values)
-        ):
-            return None
-        return 'only a site itself can change its site-local locations'
-    if is_origin:
+    old = old | before.fields.get(name, {})
+    values = [value.data for value in (*old.values(), *new.values())]
+    if any(fields.exclusive_writer(base, name, value) for value in values):
+        is_allowed = may_change_site_local(base, site, name, old, new)
+        return None if is_allowed else SITE_LOCAL_DENIAL
+    if site == origin_of(base):
         return None
     is_uploading = may_upload(base, site)
     if is_uploading and (name == 'home' or uploads.is_upload_field(name)):
@@ -173,10 +164,24 @@ def _field_denial(
     return None
 
 
-def _belongs_to(site: str, record: Record, name: str, value: Any) -> bool:
-    return fields.exclusive_writer(record, name, value) == site and (
-        not LOCATIONS.has(name)
-        or uploads.scheme_of(value) not in (None, *image_fields.GLOBAL_SCHEMES)
+def may_change_site_local(
+    image: Record, site: str, name: str, old: Siblings, new: Siblings
+) -> bool:
+    """Return True if an edge site may change a field with site-local values.
+
+    :param old: all values that the change replaces, removes or competes with
+    :param new: the values after the change
+    """
+    # The origin collects the tombstones of all fields.
+    is_collected = not new and field_gc.is_tombstone(name, old)
+    return (is_collected and site == origin_of(image)) or all(
+        fields.exclusive_writer(image, name, value.data) == site
+        and (
+            not LOCATIONS.has(name)
+            or uploads.scheme_of(value.data)
+            not in (None, *image_fields.GLOBAL_SCHEMES)
+        )
+        for value in (*old.values(), *new.values())
     )
 
 

@@ -35,7 +35,7 @@ _TOMBSTONED_PREFIXES = (
 _STATUS_PREFIX = MEMBER_STATUSES.prefix
 
 
-def _is_tombstone(field: str, siblings: Siblings) -> bool:
+def is_tombstone(field: str, siblings: Siblings) -> bool:
     """Return True if a field only records that an item was removed."""
     return field.startswith(_TOMBSTONED_PREFIXES) and all(
         value.data['removed'] and value.data.get('status') != 'pending_delete'
@@ -67,7 +67,7 @@ def _field_tombstones(record: Record) -> Iterator[str]:
     """
     status_fields = None
     for field, siblings in record.fields.items():
-        if _is_tombstone(field, siblings):
+        if is_tombstone(field, siblings):
             yield field
         elif field.startswith(_STATUS_PREFIX):
             if status_fields is None:

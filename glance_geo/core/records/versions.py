@@ -9,6 +9,9 @@ fields in three steps (``derive``):
 2. Apply the versions of the record's origin, if that is an edge site.
 3. Apply the versions of the other edge sites, but only their own writes.
 
+A site-local field takes only the writes of its own site, in place of steps 2
+and 3.
+
 ``authority`` judges each version by the result of the steps before it. A
 forbidden change has no effect. No step looks at the receiver's earlier state,
 so sites with the same versions compute the same record. Among honest sites,
@@ -29,6 +32,7 @@ from glance_geo.core.records import (
     fields,
     uploads,
 )
+from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import (
     NO_SITE,
     REVOKED,
@@ -174,13 +178,16 @@ def derive(record: Record, versions: Versions) -> Derivation:
         and not includes(owned.context, own_writes(version))
     ]
     result, edit_denials = _apply(owned, edits, shared)
-    # Not even the origin speaks for the site-local values of another site.
-    local, local_denials = _apply(core, edge, site_local)
-    result = result.with_fields(
-        {name: local.fields.get(name, {}) for name in site_local}
-    )
+    local = {
+        name: _site_local_values(core, edge, name, site)
+        for name, site in site_local.items()
+    }
+    for name, values in local.items():
+        if values != _edited(core, edge, name):
+            denials[name] = authority.SITE_LOCAL_DENIAL
+    result = result.with_fields(local)
     result.versions = (*versions,)
-    return Derivation(result, denials | edit_denials | local_denials)
+    return Derivation(result, denials | edit_denials)
 
 
 def core_state(record: Record, versions: Versions) -> Record:
@@ -223,21 +230,47 @@ def _with_upload(handover: Record, versions: Versions) -> Record:
 def owners_state(record: Record, versions: Versions) -> Record:
     """Return the state that core sites and the origin have signed (step 2)."""
     core = core_state(record, versions)
-    shared, _ = _field_names(core, versions)
+    shared, _ = _field_names(core, [v for v in versions if not v.is_core])
     return _apply_origin(core, versions, shared).record
 
 
-def _field_names(core: Record, edge: Versions) -> tuple[set[str], set[str]]:
-    """Return the names of the shared fields and of the site-local fields."""
-    states = [core, *(version.state for version in edge)]
-    names = {name for state in states for name in state.fields}
+def _field_names(
+    core: Record, edge: Versions
+) -> tuple[set[str], dict[str, str]]:
+    """Return the shared fields, and the site of each site-local field.
+
+    The first value of a field decides, so no later version can take it over.
+    """
+    sites: dict[str, str | None] = {}
+    for state in (core, *(version.state for version in _ordered(edge))):
+        for name in state.fields.keys() - sites.keys():
+            value = state.fields[name][min(state.fields[name])].data
+            sites[name] = fields.exclusive_writer(state, name, value)
     site_local = {
-        name
-        for state in states
-        for name in state.fields
-        if authority.is_site_local(state, name)
+        name: site
+        for name, site in sites.items()
+        if site and core.kind == 'image'
     }
-    return names - site_local, site_local
+    return sites.keys() - site_local.keys(), site_local
+
+
+def _site_local_values(
+    core: Record, edge: Versions, name: str, site: str
+) -> Siblings:
+    """Apply to one field the versions of its site, and then the origin's.
+
+    The order is fixed, so that the origin is judged by what it displaces.
+    """
+    signed = values = core.fields.get(name, {})
+    allowed: list[SignedVersion] = []
+    for signer in (site, authority.origin_of(core) or site):
+        edits = _ordered(v for v in edge if v.signer.site == signer)
+        wanted = _edited(core, allowed + edits, name)
+        if authority.may_change_site_local(
+            core, signer, name, signed | values, wanted
+        ):
+            allowed, values = allowed + edits, wanted
+    return values
 
 
 def _apply_origin(
@@ -329,8 +362,8 @@ def needs_countersignature(record: Record, site: str, is_core: bool) -> bool:
     """Return True if a site should sign the versions of others as its own.
 
     Versions are judged by the state that the steps before them produce. An
-    upload, a handover or a restriction therefore binds other edge sites only
-    after the origin or a core site has signed it.
+    upload, a location, a handover or a restriction therefore binds other edge
+    sites only after the origin or a core site has signed it.
     """
     cores = [version.state for version in record.versions if version.is_core]
     if is_core and uploads.missed_handovers(cores):
@@ -340,11 +373,19 @@ def needs_countersignature(record: Record, site: str, is_core: bool) -> bool:
     ):
         return False
     owned = owners_state(record, record.versions)
-    signed = core_state(record, record.versions) if is_core else owned
-    return (
-        uploads.content(record) != uploads.content(signed)
-        or authority.restricts(owned, record)
-        or (is_core and bool(derive(record, record.versions).denials))
+    if authority.restricts(owned, record):
+        return True
+    if not is_core:
+        return uploads.content(record) != uploads.content(owned)
+    denials = derive(record, record.versions).denials
+    return bool(denials) or has_unconfirmed_data(record)
+
+
+def has_unconfirmed_data(record: Record) -> bool:
+    """Return True if no core site has signed an upload or a new location."""
+    signed = core_state(record, record.versions)
+    return uploads.content(record) != uploads.content(signed) or any(
+        map(LOCATIONS.has, record.fields.keys() - signed.fields.keys())
     )
 
 

@@ -283,10 +283,8 @@ class SignedMerge:
         if local is None:
             return [self._unite(None, incoming)]
         signed = self._signatures.sign(local)
-        if self._is_core and uploads.content(local) != uploads.content(
-            versions.core_state(signed, signed.versions)
-        ):
-            # Release 0.9.0 did not countersign uploads.
+        if self._is_core and versions.has_unconfirmed_data(signed):
+            # Earlier releases did not countersign all uploads and locations.
             signed = self._signatures.countersign(signed)
         local = dataclasses.replace(local, versions=signed.versions)
         demoted = self._signed_before_demotion(local, incoming)
