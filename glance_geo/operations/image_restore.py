@@ -21,7 +21,7 @@ from glance_geo.core.interfaces.progress import (
     ignore_progress,
 )
 from glance_geo.core.placement import policy
-from glance_geo.core.records import image_fields, validation
+from glance_geo.core.records import access, image_fields, validation
 from glance_geo.core.records.record import Record, write
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.calls.location_changes import LocationChanges
@@ -178,29 +178,41 @@ class ImageRestorer:
         from glance.context import RequestContext
 
         validation.check_record(original)
-        records, image_info = self.records, read_image_info(original)
-        decisions.Placement(records, image_info).check_upload(records.site)
+        records, restricted = self.records, self._restrict(original)
         zones = {
             records.site: '',
             **decisions.member_zones(records.list('site')),
         }
-        # These include the default placement, which may differ at this site.
-        properties = restored.drop_former_sites(image_info.properties, zones)
-        if problem := policy.validate_properties(properties, zones):
+        # An attacker must not block the restore with an impossible placement.
+        for state in (restricted, original):
+            # These include the default placement, which may differ here.
+            properties = restored.drop_former_sites(
+                read_image_info(state).properties, zones
+            )
+            if not (problem := policy.validate_properties(properties, zones)):
+                break
+        else:
             raise errors.BackupInvalid(f'its placement is invalid: {problem}')
         hlc = records.clock.next()
         fields = restored.copy_fields(
-            original, new_id, properties, records.site, records.now_us(), hlc
+            restricted, new_id, properties, records.site, records.now_us(), hlc
         )
         fields |= self.placement.derive_changes(
             RequestContext(is_admin=True, overwrite=False), new_id, {}, fields
         )
         writer = records.replication.incarnation
         draft = write(Record('image', new_id), writer, hlc, fields, 1)
-        # The default placement of this site may have added zones.
         placement = decisions.Placement(records, read_image_info(draft))
         placement.check_upload(records.site)
         return draft
+
+    def _restrict(self, original: Record) -> Record:
+        """Add the access limits that the image received after the backup."""
+        latest = next(self.records.get_keys([original.key]), None)
+        if latest is None or latest.is_marker:
+            return original
+        values = access.restrict(*map(resolved_values, (original, latest)))
+        return write(Record('image', original.id), '', 0, values)
 
     def _create(self, draft: Record, blocks: Iterable[bytes]) -> None:
         signing = self.signing()

@@ -14,12 +14,14 @@ from typing import Any
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records import (
+    access,
     codec,
     collisions,
     deletion_markers,
     fields,
     validation,
 )
+from glance_geo.core.records.families import MEMBER_STATUSES, MEMBERS
 from glance_geo.core.records.quarantine import (
     DAMAGED,
     PRUNED,
@@ -134,7 +136,8 @@ def restore(records: RecordStore, id: str) -> Record:
     sites.
 
     A deleted image or task is restored under a new ID, because IDs are never
-    reused.
+    reused. An image becomes private, because the quarantined state may be
+    outdated or forged.
 
     :param id: ID of the quarantine entry
     :returns: the restored record
@@ -157,6 +160,11 @@ def restore(records: RecordStore, id: str) -> Record:
             'record is a deletion marker, so there is nothing to restore'
         )
     target, extra = _choose_target(records, record)
+    if record.kind == 'image':
+        latest = records.get(record.kind, record.id)
+        if latest is not None:
+            values = access.restrict(values, resolved_values(latest))
+        values['visibility'] = 'private'
 
     def change(present: Record | None) -> dict[str, Any]:
         if present is not None and index_terms.deletion_time(present) is None:
@@ -165,13 +173,13 @@ def restore(records: RecordStore, id: str) -> Record:
                 'overwritten: delete it first, or discard the quarantine '
                 'entry'
             )
-        # Omit the fields that only another site may write: peers would reject
-        # them from this site.
+        # Peers would reject the fields that only another site may write.
         return {
             name: data
             for name, data in values.items()
             if fields.exclusive_writer(record, name, data)
             in (None, records.site)
+            and not name.startswith((MEMBERS.prefix, MEMBER_STATUSES.prefix))
         }
 
     kind, _, name = target.partition('/')

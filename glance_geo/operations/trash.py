@@ -6,20 +6,20 @@ data is kept for a limited time, and each can be restored once.
 """
 
 import dataclasses
-import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from glance_geo.core import errors
-from glance_geo.core.images import aliases
+from glance_geo.core import decisions, errors
+from glance_geo.core.images import aliases, restored
 from glance_geo.core.images.image_info import ImageInfo, read_stored_image
 from glance_geo.core.placement import defaults, policy
-from glance_geo.core.records import authority, clock, image_fields, trash
+from glance_geo.core.records import authority, clock, trash
 from glance_geo.core.records.collisions import MOVED_FROM
-from glance_geo.core.records.families import LOCATIONS, PROPERTIES
+from glance_geo.core.records.families import LOCATIONS, SITE_PROPERTIES
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
+from glance_geo.core.records.site_properties import property_fields
 from glance_geo.core.roles import Role
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership
@@ -155,6 +155,8 @@ def restore(
 ) -> Record:
     """Restore an image from the trash as a private image with a new ID.
 
+    The new image has no members, and keeps all other access limits.
+
     No data is copied. The new image takes over the locations of the deleted
     image, and its record names the ID for which they were issued
     (``moved_from``). Every node that has the data therefore keeps it for the
@@ -187,7 +189,15 @@ def restore(
     origin, image_info, home = _choose_source(
         records, image_info, is_local, find
     )
-    fields = _restored_fields(records, record, image_info, home)
+    fields = restored.copy_fields(
+        record,
+        new_id,
+        _properties(records, record),
+        home,
+        records.now_us(),
+        records.clock.next(),
+    )
+    fields |= {'visibility': 'private', **_locations(record, image_info)}
     administrator = RequestContext(is_admin=True, overwrite=False)
     fields |= data_api.placement.derive_changes(
         administrator, new_id, {}, fields
@@ -276,77 +286,39 @@ def _restored_id(records: RecordStore, record: Record) -> tuple[str, bool]:
             return id, True
 
 
-def _restored_fields(
-    records: RecordStore, deleted: Record, image_info: ImageInfo, home: str
-) -> dict[str, Any]:
-    """Return the fields of the image that replaces a deleted one."""
-    values, now_us = resolved_values(deleted), time.time_ns() // 1000
-    columns = image_fields.image_columns(deleted.id, values)
-    fields = image_fields.image_changes(
-        {},
-        {
-            **{
-                name: columns[name]
-                for name in (*image_fields.PLAIN, *image_fields.DATA)
-            },
-            'status': 'active',
-            'visibility': 'private',
-            'protected': False,
-            'created_at': now_us,
-            'updated_at': now_us,
-        },
-    )
-    fields['home'] = home
-    fields |= image_fields.property_changes(
-        {}, _properties(records, deleted), records.site, False, ()
-    )
-    hlc = records.clock.next()
-    fields |= image_fields.tag_changes({}, image_fields.tags(values), hlc)
+def _locations(deleted: Record, image_info: ImageInfo) -> dict[str, Any]:
+    """Return the location fields that the restored image takes over."""
     uris = {
         location.uri for location in (*image_info.locations, *image_info.files)
     }
-    for name, location in LOCATIONS.of(values):
-        if location['url'] in uris:
-            fields[LOCATIONS.field(name)] = {
-                **location,
-                'status': 'active',
-                'removed': False,
-                'deleted_at': None,
-            }
-    return fields
+    active = {'status': 'active', 'removed': False, 'deleted_at': None}
+    return {
+        LOCATIONS.field(key): {**location, **active}
+        for key, location in LOCATIONS.of(resolved_values(deleted))
+        if location['url'] in uris
+    }
 
 
 def _properties(records: RecordStore, record: Record) -> dict[str, str]:
     """Return an image's properties as they were before its deletion.
 
-    Glance removes the properties just before it deletes the image.
+    Glance removes the properties just before it deletes the image, except for
+    the placement properties.
     """
     since_ms = trash.removal_time(record) / 1000
-    properties = {}
-    for name, siblings in PROPERTIES.of(record.fields):
-        last = max(siblings.values(), key=lambda sibling: sibling.hlc)
-        if last.data['value'] is not None and (
-            not last.data['removed']
-            or clock.milliseconds(last.hlc) >= since_ms
+    values, properties = resolved_values(record), {}
+    for field, name, data in property_fields(values, records.site):
+        if SITE_PROPERTIES.has(field):
+            continue
+        last = max(sibling.hlc for sibling in record.fields[field].values())
+        is_recent = clock.milliseconds(last) >= since_ms
+        if data['value'] is not None and (
+            not data['removed']
+            or (is_recent and name not in policy.PROPERTIES)
         ):
-            properties[name] = last.data['value']
+            properties[name] = data['value']
     # Another site may have other defaults, or none.
-    properties = {
-        **defaults.apply_default(
-            resolved_values(record).get(defaults.FIELD), properties
-        )
-    }
-    if properties.get('geo_sites'):
-        # Drop the sites that were retired since, because users may not name
-        # them in ``geo_sites``.
-        active_sites = {
-            site.id
-            for site in records.list('site')
-            if not resolved_values(site).get('retired')
-        }
-        properties['geo_sites'] = ','.join(
-            site
-            for site in policy.parse_list(properties['geo_sites'])
-            if site in active_sites
-        )
-    return properties
+    return restored.drop_former_sites(
+        defaults.apply_default(values.get(defaults.FIELD), properties),
+        decisions.member_zones(records.list('site')),
+    )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Computes the metadata of an image that is restored from a backup."""
+"""Computes the metadata of an image that is restored under a new ID."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -22,7 +22,8 @@ def drop_former_sites(
     """
     result = dict(properties)
     sites = policy.parse_list(properties.get('geo_sites') or '')
-    if not zones.keys() >= set(sites):
+    # Without the property, the default of the restoring site could add sites.
+    if sites or properties.get('geo_policy') == 'sites':
         result['geo_sites'] = ','.join(s for s in sites if s in zones)
     patterns = policy.parse_list(properties.get('geo_zones') or '')
     matching = [
@@ -46,9 +47,12 @@ def copy_fields(
 ) -> dict[str, Any]:
     """Return the fields of a copy of an image, without any location.
 
+    A deleted image has no members, so its copy has none.
+
     :param hlc: hybrid clock reading of the write, which orders the tags
     """
     values = resolved_values(original)
+    values.pop('deletion', None)
     columns = image_fields.image_columns(original.id, values)
     fields = {
         **image_fields.image_changes(

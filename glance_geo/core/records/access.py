@@ -1,16 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Compares the sets of sites that two placements allow to store an image.
+"""Compares the access that two states of an image allow.
 
-The comparison uses no list of sites, so every site gets the same result, and
-the result also holds for sites that join later.
+Placements are compared without a list of sites, so every site gets the same
+result, and the result also holds for sites that join later.
 """
 
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Self
 
 from glance_geo.core.placement import defaults, policy
-from glance_geo.core.records.families import PROPERTIES
+from glance_geo.core.records.families import (
+    MEMBER_STATUSES,
+    MEMBERS,
+    PROPERTIES,
+)
 from glance_geo.core.records.image_fields import present_properties
+from glance_geo.core.records.resolution import NARROWNESS
 
 FIELDS = frozenset(
     (
@@ -19,7 +24,39 @@ FIELDS = frozenset(
     )
 )
 """The fields of an image record that decide which sites may store its data."""
+FLAGS = ('deactivated', 'os_hidden', 'protected')
+"""The fields that limit the use of an image if they are true."""
 _OPEN_POLICIES = frozenset(policy.POLICIES) - {'local', 'sites'}
+
+
+def restrict(
+    saved: Mapping[str, Any], latest: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return the saved values of an image with its latest access limits.
+
+    A restore must not lift a limit that was set in the meantime. The result
+    takes no right from ``latest``, which an attacker may have written.
+
+    :param saved, latest: the image's resolved field values
+    """
+    values = {**saved, **{flag: True for flag in FLAGS if latest.get(flag)}}
+    if saved.get('owner') != latest.get('owner'):
+        # Only an administrator can tell a transfer from a theft.
+        values['deactivated'] = True
+    values['visibility'] = max(
+        (state.get('visibility') or 'private' for state in (saved, latest)),
+        key=NARROWNESS.__getitem__,
+    )
+    newer = {
+        name
+        for name, value in saved.items()
+        if MEMBER_STATUSES.has(name)
+        or (MEMBERS.has(name) and not value['removed'])
+    }
+    if not is_narrowing(latest, saved):
+        newer |= FIELDS
+    kept = {name: values[name] for name in values.keys() - newer}
+    return kept | {name: latest[name] for name in newer & latest.keys()}
 
 
 def is_narrowing(before: Mapping[str, Any], after: Mapping[str, Any]) -> bool:

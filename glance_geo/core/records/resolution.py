@@ -73,7 +73,8 @@ GENERATED_KEYS = frozenset(('id', 'order', 'created_at', 'updated_at'))
 _COMPUTED = frozenset(PROPERTIES.field(name) for name in COMPUTED)
 # Compute hosts write this hint unattended, and any of its values will do.
 _BOOT_PROFILE = PROPERTIES.field(lazy_boot.PROFILE)
-_NARROWNESS = {'private': 3, 'shared': 2, 'community': 1, 'public': 0}
+NARROWNESS = {'private': 3, 'shared': 2, 'community': 1, 'public': 0}
+"""Ranks the values of ``visibility``; the most restrictive is the highest."""
 
 # Fields whose concurrent values are resolved by a rule that needs no human
 # decision. They are never reported as conflicts.
@@ -116,7 +117,7 @@ def _preference(field: str, item: tuple[Dot, Sibling]) -> tuple[Any, ...]:
     # In another kind of record, a field of the same name can have any type.
     items = data if isinstance(data, Mapping) else {}
     if field == 'visibility':
-        return (_NARROWNESS.get(str(data), -1), last)
+        return (NARROWNESS.get(str(data), -1), last)
     if field == 'data':
         bound = bool(items.get('bound'))
         # The earliest completed upload wins, and the dot breaks ties.
