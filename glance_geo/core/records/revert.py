@@ -11,7 +11,13 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from glance_geo.core.placement import defaults
-from glance_geo.core.records import access, authority, image_fields, trash
+from glance_geo.core.records import (
+    access,
+    authority,
+    image_fields,
+    trash,
+    uploads,
+)
 from glance_geo.core.records.families import (
     LOCATIONS,
     PREFETCHES,
@@ -38,7 +44,7 @@ and replica reports lose their effect when the site is retired."""
 
 _REQUESTABLE = access.FIELDS | {'home', authority.REQUESTED_BY}
 # Removing these fields could widen access, or leave an image without an owner.
-_INDISPENSABLE = access.FIELDS | {'owner', 'visibility'}
+_INDISPENSABLE = access.FIELDS | {'owner', 'visibility', *access.FLAGS}
 
 
 class FieldChange(NamedTuple):
@@ -248,7 +254,8 @@ def inverse(
         if values == current:
             continue
         if not values:
-            write[name] = REMOVED
+            is_location = record.kind == 'image' and LOCATIONS.has(name)
+            write[name] = uploads.REVERTED_LOCATION if is_location else REMOVED
         elif _without(values, current):
             write[name] = resolve(name, values)
         else:
@@ -292,13 +299,13 @@ def trashed_upload(
     """Return the fields of a deleted image that keeps a reverted upload.
 
     :param uploaded, reverted: an image's values before and after the revert.
-        Only the data comes from the former, so the original zones apply.
+        Only the data and stricter access limits come from the former.
     """
-    copied = (*image_fields.PLAIN, 'created_at', defaults.FIELD)
+    copied = (*image_fields.PLAIN, 'created_at', 'deactivated', defaults.FIELD)
     return {
         **{
             name: value
-            for name, value in reverted.items()
+            for name, value in access.restrict(reverted, uploaded).items()
             if name in copied or PROPERTIES.has(name) or TAGS.has(name)
         },
         **{
@@ -307,7 +314,6 @@ def trashed_upload(
             if name in ('data', 'home')
             or (LOCATIONS.has(name) and not value['site'])
         },
-        'protected': False,
         'updated_at': now_us,
         'deletion': {
             'status': 'deleted',

@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from glance_geo.core.records import collisions, fields
+from glance_geo.core.records import collisions, fields, image_fields
 from glance_geo.core.records.families import LOCATIONS
 from glance_geo.core.records.record import Creation, Record, covers, merge_all
 from glance_geo.core.records.resolution import resolve
@@ -20,6 +20,12 @@ from glance_geo.core.topology import incarnation_site
 
 CONTENT_SCHEMES = ('geo', 'ipfs')
 """The schemes of the locations that name their data by its hash."""
+REVERTED_LOCATION = image_fields.new_location(
+    {'url': 'geo://', 'status': 'deleted'}, [0, 0], '', 0
+)
+"""The tombstone with which a revert replaces a location. Without it, the site
+that made the upload would save it as a lost one. The tombstone names no data,
+so that the trash can never restore the location."""
 _SCHEME = re.compile(r'([a-z][a-z0-9+.-]*):')
 
 
@@ -111,11 +117,14 @@ def _shares_upload(first: Record, second: Record) -> bool:
     """Return True if two active states stem from the same upload.
 
     Each addition of a location has its own key, which outlives its removal.
+    An upload that both states have reverted says nothing about the next one.
     """
-    first_keys, second_keys = (
-        dict(LOCATIONS.of(state.fields)).keys() for state in (first, second)
+    return any(
+        resolve(name, state.fields[name]) != REVERTED_LOCATION
+        for name in first.fields.keys() & second.fields.keys()
+        if LOCATIONS.has(name)
+        for state in (first, second)
     )
-    return not first_keys.isdisjoint(second_keys)
 
 
 def missed_handovers(states: Sequence[Record]) -> list[Record]:

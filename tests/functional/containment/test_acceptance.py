@@ -5,7 +5,7 @@ import itertools
 
 import pytest
 
-from glance_geo.core.records import codec, versions
+from glance_geo.core.records import codec, uploads, versions
 from glance_geo.core.records.record import REMOVED, REVOKED
 from glance_geo.core.roles import Role
 from glance_geo.db.backends.memory import MemoryBackend
@@ -180,8 +180,11 @@ def test_p4_changes_of_an_edge_home_under_release_0_9_are_kept(cloud):
     assert_nothing_rejected(cloud)
 
 
-def test_p4_a_second_upload_is_a_conflict_after_its_site_is_lost(cloud):
-    image = cloud.create('paris', QUEUED)
+@pytest.mark.parametrize('earlier', [REMOVED, uploads.REVERTED_LOCATION])
+def test_p4_a_second_upload_is_a_conflict_after_its_site_is_lost(
+    cloud, earlier
+):
+    image = cloud.create('paris', QUEUED | {'loc:1': earlier})
     cloud.sync()
     cloud.write('paris', image, upload('2'))
     cloud.write('lille', image, upload('3'))

@@ -286,3 +286,14 @@ def test_p10_a_revert_does_not_bring_back_a_forbidden_change(cloud):
     cloud.send(STOLEN, 'paris')
     cloud.revert(since).run()
     assert cloud.values('paris', image) == before
+
+
+def test_p7_a_revert_does_not_clear_a_flag_whose_original_is_unknown(cloud):
+    since = begin_theft(cloud)
+    image = cloud.create('rennes', {'deactivated': True})
+    cloud.send('rennes', STOLEN)
+    cloud.write(STOLEN, image, {'deactivated': True, 'protected': True})
+    cloud.send(STOLEN, 'rennes')  # countersigns automatically
+    cloud.send('rennes', 'paris')
+    cloud.revert(since).run()
+    assert cloud.values('paris', image).get('deactivated')
