@@ -76,7 +76,8 @@ class Audit(output.Lister):
     that were deleted. If all sites share one metadata backend, this is the
     only row.
 
-    Exits with status 1 if the audit of any site failed.
+    An audit repairs only the local site. It exits with status 1 if it could
+    not compare a site, or if records still differ afterwards.
     """
 
     examples = ('audit',)

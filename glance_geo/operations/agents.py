@@ -76,7 +76,7 @@ class SiteAuditResult:
     :ivar removed: number of local records removed because they were
         permanently deleted at other sites
     :ivar unreadable: number of records that cannot be read
-    :ivar error: why the audit ended early; None if it completed
+    :ivar error: why the audit ended early, or which records still differ
     """
 
     site: str

@@ -22,20 +22,25 @@ digests, which ``repair`` then uses.
 
 import dataclasses
 import logging
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from msgspec import UNSET
 
 from glance_geo.core import errors
 from glance_geo.core.interfaces.records import SiteRecords
-from glance_geo.core.records import digests, validation
+from glance_geo.core.records import (
+    deletion_markers,
+    digests,
+    replica_index,
+    validation,
+)
 from glance_geo.core.records.digest_tree import (
     DEPTH,
     DIGITS,
     SUM_BYTES,
     key_hash,
 )
-from glance_geo.core.records.record import Record
+from glance_geo.core.records.record import Record, Unreadable
 from glance_geo.core.topology import incarnation_site
 from glance_geo.replication.rpc.messages import (
     MAX_RANGES,
@@ -87,6 +92,8 @@ class AuditResult:
     :ivar unreadable: number of local records that remain unreadable
     :ivar lacking: keys of records that are unreadable at the peer and have no
         readable local copy
+    :ivar differing: keys of the records that still differ after the repair,
+        including those that only one of the sites has
     """
 
     compared: int = 0
@@ -94,25 +101,7 @@ class AuditResult:
     dropped: int = 0
     unreadable: int = 0
     lacking: list[str] = dataclasses.field(default_factory=list)
-
-
-def conclude(
-    records: SiteRecords, peer: PeerClient, result: AuditResult
-) -> None:
-    """Complete the result of an anti-entropy audit, and log any repairs.
-
-    :param peer: the peer with which the records were compared
-    :param result: receives the number of local records that remain unreadable
-    """
-    result.unreadable = len(records.unreadable)
-    if result.merged or result.dropped:
-        LOG.warning(
-            'Anti-entropy with site %s repaired local metadata: %d records '
-            'merged, %d removed',
-            peer.site,
-            result.merged,
-            result.dropped,
-        )
+    differing: set[str] = dataclasses.field(default_factory=set)
 
 
 def answer(records: SiteRecords, request: DigestRequest) -> DigestResponse:
@@ -202,8 +191,49 @@ def repair(
         if digest == digests.UNREADABLE
         and local.get(key, digests.UNREADABLE) == digests.UNREADABLE
     ]
+    received: dict[str, Record] = {}
+
+    def exists(record: Record) -> bool:
+        received[record.key] = record
+        return record.key in local
+
     if differing:
-        result.merged += fetch(records, peer, differing, ask, local)
+        result.merged += fetch(records, peer, differing, ask, exists)
+    keys = sorted(
+        key for key in {*local, *remote} if local.get(key) != remote.get(key)
+    )
+    states = {state.key: state for state in records.states(keys)}
+    for key in keys:
+        state = states.get(key)
+        if (state and digests.digest(state)) == remote.get(key):
+            continue
+        if not _is_being_collected(records, state, received.get(key)):
+            result.differing.add(key)
+
+
+def _is_being_collected(
+    records: SiteRecords, *states: Record | Unreadable | None
+) -> bool:
+    """Return True if two sites' states of a record differ only because each
+    site collects garbage at its own time.
+    """
+    copies = [state for state in states if isinstance(state, Record)]
+    if len(copies) > 1 and any(copy.is_marker for copy in copies):
+        return all(_is_deleted(records, copy) for copy in copies)
+    images = [
+        f'image/{replica_index.image_of(copy.id)}'
+        for copy in copies
+        if copy.kind in deletion_markers.IMAGE_DEPENDENT_KINDS
+    ]
+    return any(map(records.gc.may_have_been_purged, copies)) or any(
+        _is_deleted(records, image) for image in records.states(images)
+    )
+
+
+def _is_deleted(records: SiteRecords, state: Record | Unreadable) -> bool:
+    return isinstance(state, Record) and (
+        state.is_marker or records.gc.is_deleted_or_expired(state)
+    )
 
 
 def fetch(
@@ -211,11 +241,12 @@ def fetch(
     peer: PeerClient,
     keys: Sequence[str],
     ask: LatestWriteQuery,
-    local: Container[str] = (),
+    wanted: Callable[[Record], bool] = lambda record: False,
 ) -> int:
     """Merge a peer's records, and return how many local records changed.
 
-    :param local: keys that exist at this site, so were not garbage-collected
+    :param wanted: returns True for a record that is merged even if it may have
+        been garbage-collected here
     """
     ingester = RecordIngester(
         records,
@@ -234,9 +265,7 @@ def fetch(
             raise errors.RecordInvalid(
                 'the peer sent a record that was not requested'
             )
-        return record.key in local or not records.gc.may_have_been_purged(
-            record
-        )
+        return wanted(record) or not records.gc.may_have_been_purged(record)
 
     with peer.states(keys) as frames:
         for frame in frames:
@@ -417,7 +446,15 @@ class RangeAudit:
         if self._differing or self._listed:
             return True
         self.done.compared = len(self._own)
-        conclude(self._records, self._peer, self.done)
+        self.done.unreadable = len(self._records.unreadable)
+        if self.done.merged or self.done.dropped:
+            LOG.warning(
+                'Anti-entropy with site %s repaired local metadata: %d '
+                'records merged, %d removed',
+                self._peer.site,
+                self.done.merged,
+                self.done.dropped,
+            )
         return False
 
     def _compare(self) -> None:

@@ -10,6 +10,7 @@ from collections.abc import (
     Iterator,
     Mapping,
     Sequence,
+    Set,
     ValuesView,
 )
 from typing import Any
@@ -17,6 +18,7 @@ from typing import Any
 from glance_geo.core import errors, overlay, progress_context
 from glance_geo.core.interfaces.records import SiteRecords
 from glance_geo.core.records.record import Context
+from glance_geo.core.user_messages import describe_record, shorten
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.cluster.peers import Peer
 from glance_geo.replication.runtime.runtime import Runtime
@@ -28,6 +30,8 @@ _DRAW_SECONDS = 600.0
 _STOP_SECONDS = 5.0
 
 _FEED_SECONDS = 10.0
+# Time for recent writes to replicate before an audit reports a difference.
+_SETTLE_SECONDS = 5.0
 
 
 class PeerSyncs(Mapping[str, PeerSync]):
@@ -273,25 +277,55 @@ class PeerSyncs(Mapping[str, PeerSync]):
         """Compare all local records with each peer's now, and repair the local
         ones.
 
-        :returns: for each site that is not retired, the fields of
-            ``AuditResult``, or ``{'error': message}``; empty if all sites
-            share one metadata backend
+        :returns: for each site that is not retired, the counts of
+            ``AuditResult``, and an ``error`` if the audit failed or left a
+            difference; empty if all sites share one metadata backend
         """
-        results: dict[str, Any] = {}
         if self._context.records.replicates:
-            return results
-        digests = self._context.digests
-        scans = digests.completed_scans
+            return {}
         retired = membership.retired_sites(self._context.records.list('site'))
-        members = [item for item in self.items() if item[0] not in retired]
+        scans = self._context.digests.completed_scans
+        results = self._audit_sites(self.keys() - retired, scans)
+        pending = {s for s, one in results.items() if one.get('differing')}
+        if not pending:
+            return results
+        for site in pending & self.keys():
+            self[site].notify_soon()
+        self._clock.sleep(_SETTLE_SECONDS)
+        for site, again in self._audit_sites(pending, scans).items():
+            first = results[site]
+            first['merged'] += again.get('merged', 0)
+            first['dropped'] += again.get('dropped', 0)
+            keys = first['differing'].intersection(again.get('differing', ()))
+            first['error'] = (
+                _describe_difference(site, keys)
+                if keys
+                else again.get('error')
+            )
+        return results
+
+    def _audit_sites(self, sites: Set[str], scans: int) -> dict[str, Any]:
+        """Audit some peers; read all records again if the number of completed
+        scans is still ``scans``, so that one scan serves all peers.
+        """
+        results, digests = {}, self._context.digests
+        members = [item for item in self.items() if item[0] in sites]
         for site, sync in progress_context.track('sites', members):
             try:
-                # One new scan serves the audits with all peers.
                 result = sync.audit(rescan=digests.completed_scans == scans)
                 results[site] = dataclasses.asdict(result)
             except errors.GeoError as error:
                 results[site] = {'error': str(error)}
         return results
+
+
+def _describe_difference(site: str, keys: Set[str]) -> str:
+    names = shorten(', '.join(map(describe_record, sorted(keys))))
+    return (
+        f'records that still differ: {len(keys)} ({names}). Run "glance-geo '
+        f'audit" at site {site}, and "glance-geo quarantine list" at both '
+        'sites'
+    )
 
 
 class ChangeFeedWatcher:

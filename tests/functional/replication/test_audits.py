@@ -2,13 +2,28 @@
 """P4: audits find and repair what a damaged database hides from gossip."""
 
 from glance_geo.core.interfaces.backend import Entry
-from glance_geo.core.records.record import includes
+from glance_geo.core.records import codec, deletion_markers
+from glance_geo.core.records.record import (
+    Creation,
+    Record,
+    Sibling,
+    includes,
+    write,
+)
 from tests.support.records.damage import damage
+from tests.support.records.signed_sites import location
 
 
-def audit(node):
-    """Run ``glance-geo audit``; return (merged, removed) for all peers."""
-    rows = [row for row in node.run('audit') if row['site'] != node.site]
+def audit(node, differing=()):
+    """Run ``glance-geo audit``; return (merged, removed) for all peers.
+
+    :param differing: the IDs of the images that the audit cannot repair
+    """
+    result = node.attempt('audit')
+    rows = [row for row in result.output if row['site'] != node.site]
+    errors = ' '.join(row['error'] or '' for row in rows)
+    assert result.status == bool(differing), errors
+    assert all(image in errors for image in differing)
     return sum(r['merged'] for r in rows), sum(r['removed'] for r in rows)
 
 
@@ -33,7 +48,7 @@ def test_p4_an_audit_does_not_take_an_unsynced_record_for_a_deletion(cloud):
     for node in (paris, nantes):
         cloud.cut(node, rennes, both_ways=False)
     image = rennes.images.create()
-    assert audit(rennes) == (0, 0)
+    assert audit(rennes, [image]) == (0, 0)
     assert image in rennes.images.list() and not paris.images.list()
 
 
@@ -50,7 +65,7 @@ def test_p4_a_damaged_record_is_reported_and_repaired_from_a_peer(cloud):
     assert list(paris.status().unreadable) == [key]
     assert not includes(nantes.status().vector, intact.seen)
     cloud.start()
-    assert audit(rennes)[1] == audit(paris)[1] == 0
+    assert audit(paris)[1] == audit(rennes)[1] == 0
     assert all(node.records.get('image', image) == intact for node in cloud)
     status = paris.status()
     assert not status.unreadable
@@ -88,3 +103,54 @@ def test_p9_an_audit_repairs_the_index_and_reports_lost_records(make_cloud):
     paris.run('audit')
     index = paris.status().index
     assert index.lost_records == index.missing_entries == []
+
+
+def test_p9_an_audit_reports_values_that_do_not_merge(make_cloud):
+    cloud = make_cloud('paris', 'rennes')
+    paris, rennes = cloud
+    image = paris.images.create()
+    cloud.sync()
+    records = rennes.records
+    record = records.get('image', image).copy()
+    (dot,) = record.fields['name']
+    record.fields['name'][dot] = Sibling(1, 'diverged')
+    token = records.backend.get(record.key).token
+    records.backend.put(
+        record.key, codec.encode(record), token, records.terms(record)
+    )
+    audit(rennes, [image])
+    # Both sites choose the same value, so the other audit ends the difference.
+    assert audit(paris) == (1, 0)
+
+
+def test_p9_both_sites_report_a_record_that_one_rejects(make_cloud):
+    cloud = make_cloud('paris', 'rennes', edge=['rennes'])
+    paris, rennes = cloud
+    forbidden = {'loc:1': location('file:///etc/shadow')}
+    new = Record('image', 'rejected', Creation(1, 'rennes', 'n'))
+    writer = rennes.records.replication.incarnation
+    rennes.records.merge(write(new, writer, 1, forbidden, 1))
+    # Only a site's own scan finds a change on its disk.
+    for node in (rennes, paris):
+        audit(node, ['rejected'])
+
+
+def test_an_audit_waits_for_a_write_that_is_being_replicated(cloud):
+    paris, *_ = cloud
+    paris.images.create(b'data')
+    assert audit(paris) == (0, 0)
+
+
+def test_the_progress_of_garbage_collection_is_no_difference(make_cloud):
+    cloud = make_cloud('paris', 'rennes')
+    paris, rennes = cloud
+    image = paris.images.create(b'data', geo_policy='everywhere')
+    cloud.wait_for(lambda: rennes.has(image))
+    paris.images.delete(image)
+    cloud.sleep(30)
+    # The trash period has ended only at paris.
+    deleted = paris.records.get('image', image)
+    paris.records.merge(deletion_markers.make_marker(deleted))
+    for record in list(paris.records.everything()):
+        paris.records.gc.drop(record.key)
+    assert audit(rennes) == audit(paris) == (0, 0)
