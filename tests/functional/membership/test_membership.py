@@ -169,7 +169,8 @@ def test_p4_an_audit_removes_a_stale_copy_of_a_collected_image(cloud):
         node.records.replication.advance(
             rennes.records.get('image', other).seen
         )
-    rennes.run('audit')
+    result = rennes.attempt('audit')
+    assert result.status == 1 and other in result.text
     assert rennes.images.list().keys() == {other}
     (entry,) = rennes.status().quarantined
     assert (entry.kind, entry.key) == ('dropped', stale.key)

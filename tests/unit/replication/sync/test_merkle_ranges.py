@@ -187,7 +187,8 @@ def test_nearly_empty_site_is_repaired_in_batches(rng):
         most = max(most, rennes.backend.given - before)
         if not more:
             break
-    assert most <= 4 * batched_audits.BATCH
+    # Four reads to repair a record, and one to check the result.
+    assert most <= 5 * batched_audits.BATCH
     assert {record.key for record in rennes.everything()} == expected
 
 
