@@ -61,6 +61,7 @@ def metadata_target(conf: cfg.ConfigOpts, url: str) -> Iterator[RecordStore]:
     """
     records = _records(conf, url)
     with contextlib.closing(records.backend):
+        records.new_database.accept()
         yield records
 
 

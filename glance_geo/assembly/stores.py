@@ -109,6 +109,7 @@ def accept_disk(conf: cfg.ConfigOpts) -> None:
     _open_store(conf).close()
     if identity := _identity(conf):
         identity.accept()
+        records(conf).new_database.accept()
 
 
 def _identity(conf: cfg.ConfigOpts) -> StoreIdentity | None:

@@ -241,9 +241,12 @@ class StoreAccept(output.ShowOne):
 
     glance-api and the agent refuse to start if geo_store_datadir does not
     contain the chunk store that the node used before, because its disk is
-    probably not mounted. If the disk was really replaced, stop both services
-    and run this command. An empty directory becomes a new store. No data is
-    deleted.
+    probably not mounted. For the same reason, a site with a new SQLite
+    database rejects images until another site confirms that the site is new.
+
+    If the disk was really replaced, or a new site must start without its
+    peers, stop both services and run this command. An empty directory becomes
+    a new store. No data is deleted.
     """
 
     examples = ('store accept', 'store accept --yes')

@@ -7,6 +7,7 @@ from glance_geo.core.interfaces.agent import NodeAgent
 from glance_geo.core.interfaces.keys import RecordKeys
 from glance_geo.core.records.limits import MetadataLimits
 from glance_geo.db.backends import open_backend
+from glance_geo.db.records.new_database import NewDatabase
 from glance_geo.db.records.record_store import RecordStore
 
 
@@ -41,6 +42,8 @@ def open_records(
     :raises ConfigurationInvalid: the URL is invalid or the backend is unusable
     """
     backend = open_backend(url, record_version=True, node=node, **options)
+    if has_peers:
+        NewDatabase(backend, site).mark_if_empty()
     records = RecordStore(
         backend,
         site,

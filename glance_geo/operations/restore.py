@@ -188,6 +188,7 @@ def restore(
         )
         return _make_result(backup, copied, images)
     records = node.records()
+    records.new_database.accept()
     with records.rollbacks.restoring(
         backup.vector,
         f'a backup of {backup.made} was restored; if "glance-geo backup '

@@ -234,7 +234,9 @@ def resume(records: RecordStore) -> str | None:
     rejects writes until it has caught up with another site.
 
     :returns: why the metadata was considered stale; None if it was not
+    :raises SiteStale: the site's disk may not be mounted
     """
+    records.new_database.check()
     stale_reason = records.replication.stale_reason
     if stale_reason:
         records.rollbacks.force_writes()

@@ -33,7 +33,9 @@ def metadata_status(site: str, records: SiteRecords) -> AgentStatus:
         incarnation=records.replication.incarnation,
         stale_reason=None
         if records.replication.is_resumed
-        else records.replication.stale_reason or None,
+        else records.new_database.refusal
+        or records.replication.stale_reason
+        or None,
         metadata_free_bytes=records.free_bytes,
         vector=vectors.without_seals(records.replication.vector()),
         retired=sorted(membership.retired_sites(sites)),

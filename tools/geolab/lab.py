@@ -30,6 +30,7 @@ from geolab.processes import LabError, program
 from geolab.shaping import Shape
 from glance_geo.core.roles import Role
 from glance_geo.replication.pki import ca
+from glance_geo.replication.rpc.local_client import LocalAgent
 
 _LINKS = {'relay': RelayLinks, 'wan': WanLinks, 'hosts': HostLinks}
 _START_TIMEOUT = 300.0
@@ -167,6 +168,9 @@ class Lab:
                 self._start_swarm(plan['sites'])
             databases.start(self, metadata, plan['sites'], names)
             self._start_services(names, names if apis is None else apis)
+            # The sites on other machines may start later.
+            if not (stock or hosts):
+                self._wait_until_writable(names)
         except BaseException:
             self.down()
             raise
@@ -245,6 +249,21 @@ class Lab:
         self._write_sites({name: site}, self.sites)
         databases.start_at_site(self, metadata, name)
         self._start_all([(by, 'agent'), (name, 'agent'), (name, 'glance-api')])
+        self._wait_until_writable([name])
+
+    def _wait_until_writable(self, names):
+        """Wait until a peer has confirmed that each site is new."""
+        if self.state['metadata'] != 'sqlite':
+            return
+        for name in names:
+            agent = LocalAgent(str(self.directory / name / 'run/agent.sock'))
+            self.wait(
+                name,
+                'agent',
+                lambda agent=agent: (
+                    not agent.call('/status', {})['stale_reason']
+                ),
+            )
 
     def run_geo(self, site, *arguments):
         """Run a glance-geo command at a site; return its output."""

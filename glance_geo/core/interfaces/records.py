@@ -363,6 +363,21 @@ class RollbackDetection(Protocol):
         """
 
 
+class DatabaseConfirmation(Protocol):
+    """Tells a new site from a site whose disk is not mounted."""
+
+    @property
+    def refusal(self) -> str:
+        """Why the site must not accept images; '' once it is confirmed."""
+
+    def compare(
+        self, seen: Mapping[str, int], local: Mapping[str, int], peer: str
+    ) -> None:
+        """Confirm a new database, unless the peer's version vector ``seen``
+        has writer IDs of this site that the vector ``local`` lacks.
+        """
+
+
 class RecordAudit(Protocol):
     """Anti-entropy operations, which compare records with those of other sites
     and with the local index.
@@ -605,6 +620,10 @@ class SiteRecords(RecordWriter, Protocol):
     @property
     def undo_log(self) -> RecordUndoLog:
         """The changes of edge sites that can be reverted."""
+
+    @property
+    def new_database(self) -> DatabaseConfirmation:
+        """Whether the database is known to be on the right disk."""
 
     def countersign_pending(self) -> None:
         """Make the countersignatures that earlier merges could not write."""

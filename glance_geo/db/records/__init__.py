@@ -9,6 +9,7 @@
 - ``index_terms`` computes index entries, and ``index_check`` repairs them.
 - ``writers``, ``sibling_writer`` and ``incarnations`` assign dots to writes.
   ``identity`` and ``fence`` prevent the reuse of a dot.
+- ``new_database`` tells a new site from one whose disk is not mounted.
 - ``limits`` enforces size limits, and ``usage`` tracks per-project totals.
 - ``lookups`` finds sites and moved images without an index query.
 - ``local_state`` stores unreplicated documents, among them the

@@ -48,6 +48,7 @@ from glance_geo.db.records.entries import RecordEntries, key_of
 from glance_geo.db.records.gc import RecordCollector
 from glance_geo.db.records.limits import WriteLimiter
 from glance_geo.db.records.local_state import wall_ms
+from glance_geo.db.records.new_database import NewDatabase
 from glance_geo.db.records.replication_log import ReplicationLog
 from glance_geo.db.records.rollbacks import RollbackDetector
 from glance_geo.db.records.signatures import RecordSignatures, SignedMerge
@@ -85,6 +86,7 @@ class RecordStore(RecordEntries):
     :param trash_days: the trash period, for which a deleted record is kept
     :ivar replication: the version vector, and the records that a peer lacks
     :ivar rollbacks: detects a restored database, and recovers from it
+    :ivar new_database: detects an empty mount point in place of the disk
     :ivar rounds: determines the writes that all sites have
     :ivar gc: removes tombstones and obsolete records
     :ivar audit: supports anti-entropy, and verifies the indexes
@@ -114,6 +116,7 @@ class RecordStore(RecordEntries):
         )
         self.replication = self._create_log(fence_dir)
         self.rollbacks = RollbackDetector(self, self.replication)
+        self.new_database = NewDatabase(backend, site)
         self.rounds = self._create_rounds()
         self.gc = self._create_collector()
         self.audit = RecordAuditor(self)
@@ -310,6 +313,8 @@ class RecordStore(RecordEntries):
         key = key_of(kind, id)
         if kind not in AGENT_KINDS:
             self._check()
+        if kind == 'image':
+            self.new_database.check()
         # A new record's key is rarely in use, so skip the read and let the
         # conditional write detect a conflict.
         blind = create is not None and self.numbered

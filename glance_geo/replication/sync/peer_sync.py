@@ -533,7 +533,7 @@ class PeerSync:
             self._pull_due = False
             self._pull_began = self._clock.monotonic()
             try:
-                if self._records.replication.stale_reason:
+                if stale_reason := self._records.replication.stale_reason:
                     # Only an audit finds deletions whose tombstones the other
                     # sites have collected.
                     self.maintenance.audit(rescan=False)
@@ -546,7 +546,11 @@ class PeerSync:
             except errors.GeoError:
                 self._pull_due, self._news = True, None
                 raise
-            if self._records.replication.stale_reason:
+            # A site that stays stale waits for the next periodic pull.
+            if self._records.replication.stale_reason not in (
+                '',
+                stale_reason,
+            ):
                 self.pull_soon()
             self._pulled = self._clock.monotonic()
             self.current_as_of = self._pull_began

@@ -469,7 +469,9 @@ def pull(
     peer_vector = paging.vector or {}
     if peer_vector == local_vector and not (received or stale_reason):
         return 0  # the common case, which must be cheap with hundreds of sites
-    _check_ahead(peer.site, peer_vector, records.replication.vector())
+    local_vector = records.replication.vector()
+    _check_ahead(peer.site, peer_vector, local_vector)
+    records.new_database.compare(peer_vector, local_vector, peer.site)
     # After a rollback, renumber the local writes with reused numbers before
     # merging.
     rolled_back = records.rollbacks.detect_rollback(
@@ -497,7 +499,7 @@ def pull(
         records.quarantine.add(
             REFUSED, f'vector/{name}', reason, b'', peer.site
         )
-    if stale_reason and not ingester.unsent:
+    if stale_reason and not (ingester.unsent or records.new_database.refusal):
         records.rollbacks.mark_caught_up()
     return ingester.changed
 

@@ -12,7 +12,9 @@ from glance_geo.core import health
 from glance_geo.disk import sqlite
 from glance_geo.replication.monitoring import write_probe
 from tests.model.disks import refuses_to_start, unmounted
+from tests.support.agents import membership
 from tests.support.cloud.images import RequestFailed
+from tests.support.cloud.replicas import create_and_read
 from tests.support.image_data import disks
 from tests.support.sites import labs
 
@@ -226,3 +228,105 @@ def test_p9_healthcheck_fails_while_glance_api_cannot_write(tmp_path):
         assert client.show(image) and client.read(image).status_code == 503
     finally:
         lab.down()
+
+
+def rejects_images(node):
+    try:
+        node.images.create(DATA[1:])
+    except RequestFailed as error:
+        return error.status == 503
+    return False
+
+
+@contextlib.contextmanager
+def booted_without_disk(node):
+    """Reboot a node before the disk of its metadata and chunks is mounted."""
+    node.kill()
+    for fence in node.directory.glob('*.number'):
+        fence.unlink()
+    with unmounted(node.data):
+        yield
+        node.kill()
+
+
+@pytest.mark.parametrize('situation', ['connected', 'isolated', 'no agent'])
+def test_p1_a_late_mount_of_the_only_disk_loses_no_upload(cloud, situation):
+    paris, rennes, _ = cloud
+    image, queued = paris.images.create(DATA), paris.images.create()
+    cloud.sync()
+    with booted_without_disk(paris):
+        if situation == 'isolated':
+            cloud.isolate(paris)
+        if situation != 'no agent':
+            paris.start()
+        assert rejects_images(paris)
+        cloud.sleep(30)
+        assert rejects_images(paris)
+        cloud.heal()
+        for _ in range(2):
+            paris.restart()
+            cloud.sleep(30)
+            assert rejects_images(paris)
+        with pytest.raises(RequestFailed, match='HTTP 503'):
+            paris.images.upload(queued, DATA)
+        check = paris.attempt('check', format=None)
+        assert check.status == 2 and 'has earlier writes' in check.text
+        assert 'store accept' in paris.attempt('site', 'resume').messages
+        rennes.requests.clear()
+        cloud.sleep(10)
+        assert len(rennes.requests) < 50, 'the site must not pull in a loop'
+    paris.start()
+    cloud.wait_for(lambda: not any(n.attempt('check').status for n in cloud))
+    assert not rejects_images(paris)
+    assert rennes.images.download(image) == DATA
+
+
+@pytest.mark.parametrize('has_started', [False, True])
+@pytest.mark.parametrize('command', ['accept', 'bootstrap', 'restore'])
+def test_one_command_recovers_a_replaced_disk(
+    make_cloud, tmp_path, command, has_started
+):
+    paris, rennes = cloud = make_cloud('paris', 'rennes')
+    image = create_and_read(cloud, paris, DATA, rennes)
+    paris.run('backup', 'create', tmp_path)
+    paris.lose_disk()
+    if has_started:
+        paris.start()
+        cloud.wait_for(lambda: 'has earlier writes' in problems(paris))
+        paris.stop()
+    paris.run(
+        *{
+            'accept': ('store', 'accept'),
+            'bootstrap': ('site', 'bootstrap', '--from', 'rennes'),
+            'restore': ('backup', 'restore', tmp_path, '--merge'),
+        }[command]
+    )
+    paris.start()
+    cloud.sync()
+    cloud.wait_for(lambda: not rejects_images(paris))
+    assert paris.images.download(image) == DATA
+
+
+@pytest.mark.parametrize('by', ['peer', 'operator'])
+def test_a_new_site_accepts_images_once_it_is_confirmed(make_cloud, by):
+    (paris,) = cloud = make_cloud('paris')
+    lyon = cloud.add('lyon')
+    lyon.start()  # paris does not admit it yet.
+    assert rejects_images(lyon) and 'has confirmed yet' in problems(lyon)
+    if by == 'peer':
+        membership.list_peer(paris, lyon)
+        cloud.sync()
+        cloud.isolate(lyon)
+    else:
+        lyon.stop()
+        lyon.run('store', 'accept')
+    lyon.restart()
+    assert not rejects_images(lyon)
+
+
+def test_a_second_node_needs_no_confirmation(make_cloud):
+    cloud = make_cloud('paris/a', 'rennes')
+    second = cloud.add('paris/b')
+    cloud.isolate(second)
+    second.start()
+    assert not rejects_images(second)

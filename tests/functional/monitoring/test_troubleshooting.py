@@ -220,6 +220,14 @@ def chunk_disk_is_replaced(at):
     return Fault(at.rennes, start(at.rennes))
 
 
+@provokes('A site with a new database rejects images')
+def only_disk_is_replaced(at):
+    at.rennes.lose_disk()
+    at.rennes.start()
+    at.cloud.sleep(5)
+    return Fault(at.rennes, output_of(at.rennes, 'check'))
+
+
 @provokes('Uploads fail with HTTP 413: the chunk store is full')
 def chunk_store_is_full(at):
     at.paris.restart(geo_store_size_limit=5)
