@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from oslo_config import cfg
@@ -14,6 +15,7 @@ from glance_geo.conf import agent_options, options, registration
 from glance_geo.core import errors
 
 if TYPE_CHECKING:
+    from glance_geo.core.records.record import Record
     from glance_geo.db.api import DataAPI
     from glance_geo.db.migration.copy import MigrationSource
     from glance_geo.db.migration.read_only import BackendReader
@@ -123,6 +125,30 @@ def present_records(conf: cfg.ConfigOpts) -> Iterator[BackendReader | None]:
         return
     with contextlib.closing(backend):
         yield BackendReader(backend, group.site_name)
+
+
+def sites_of_ca(conf: cfg.ConfigOpts, ca_dir: Path) -> list[Record]:
+    """Return the site records of the cloud that uses a certificate authority.
+
+    The result is empty if this host is no node of that cloud, if its metadata
+    is unavailable, or if its site is retired and receives no updates.
+    """
+    from glance_geo.replication.cluster import membership
+    from glance_geo.replication.pki import ca
+
+    group = conf[options.GROUP]
+    with contextlib.suppress(errors.GeoError, OSError, ValueError):
+        if not (group.ca_file and ca.is_related(ca_dir, group.ca_file)):
+            return []
+        options.check_site(conf)
+        if group.metadata_backend == options.SQL:
+            sites = list(records(conf).list('site'))
+        else:
+            with present_records(conf) as reader:
+                sites = list(reader.list('site')) if reader else []
+        if group.site_name not in membership.retired_sites(sites):
+            return sites
+    return []
 
 
 def installed_data_api(conf: cfg.ConfigOpts) -> DataAPI:

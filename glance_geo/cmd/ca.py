@@ -157,8 +157,10 @@ class SiteInit(confirmation.DestructiveCommand):
         return f'This replaces any keys in {parsed_args.dir}.'
 
     def take_action(self, parsed_args):
+        ca_dir = Path(parsed_args.ca_dir)
+        keys.load_states(self.app, ca_dir).check_member(parsed_args.site)
         created = certificates.create_node(
-            Path(parsed_args.ca_dir),
+            ca_dir,
             Path(parsed_args.dir),
             parsed_args.site,
             parsed_args.node,

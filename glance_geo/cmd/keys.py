@@ -10,16 +10,27 @@ from glance_geo.cmd.arguments import add_site_argument
 from glance_geo.core import errors, site_names
 from glance_geo.core.roles import Role
 from glance_geo.operations import certificates
+from glance_geo.operations.certificate_states import State
 
 _COLUMNS = (
     'Site',
     'Node',
+    'State',
     'Days Left',
     'Expires At',
     'Signed By',
     'Addresses',
     'Role',
 )
+
+
+def load_states(app, ca_dir):
+    """Return the ``CertificateStates`` of a CA, as far as this host knows."""
+    try:
+        conf = app.configuration(with_glance=False)
+    except errors.ConfigurationInvalid:
+        return certificates.load_states(ca_dir, [])
+    return certificates.load_states(ca_dir, metadata.sites_of_ca(conf, ca_dir))
 
 
 def add_ca_dir_argument(parser):
@@ -55,10 +66,14 @@ def add_role_argument(parser, default):
 
 
 class KeysList(output.Lister):
-    """List the issued certificates and their expiry dates.
+    """List the issued certificates with their states and expiry dates.
 
     The command reads the directory of the certificate authority (CA), and does
     not contact the sites. The certificate that expires first is listed first.
+
+    The state is valid, expired, revoked, retired (the site), or unused (the
+    site does not list the node). The state is unknown if this host is not a
+    node of the cloud, or if the site has never started.
     """
 
     examples = ('keys list --ca-dir ~/glance-geo-ca',)
@@ -68,7 +83,10 @@ class KeysList(output.Lister):
         add_ca_dir_argument(parser)
 
     def take_action(self, parsed_args):
-        issued = certificates.list_certificates(Path(parsed_args.ca_dir))
+        ca_dir = Path(parsed_args.ca_dir)
+        issued = certificates.list_certificates(
+            ca_dir, load_states(self.app, ca_dir)
+        )
         return _COLUMNS, map(dataclasses.astuple, issued)
 
 
@@ -79,6 +97,9 @@ class KeysRenew(output.Lister):
     which are recorded in the directory of the certificate authority (CA). The
     files of each site are written to a separate directory. Copy site.key and
     site.crt to the site. Its agent loads them within a minute.
+
+    Retired sites and removed nodes get no keys, if this host is a node of the
+    cloud. A revoked certificate is renewed only if you name its site.
 
     To change the role of a site, give --role, install the files on all of its
     nodes, and then run "glance-geo keys revoke" at a core site.
@@ -109,7 +130,7 @@ class KeysRenew(output.Lister):
         parser.add_argument(
             '--all',
             action='store_true',
-            help='Renew all certificates that the CA has recorded',
+            help='Renew all certificates that are in use',
         )
         parser.add_argument(
             '--certificate',
@@ -136,8 +157,10 @@ class KeysRenew(output.Lister):
                 'name the sites whose role to change'
             )
         ca_dir = Path(parsed_args.ca_dir)
-        selected = certificates.select_for_renewal(
+        states = load_states(self.app, ca_dir)
+        selected, skipped = certificates.select_for_renewal(
             ca_dir,
+            states,
             parsed_args.site,
             [Path(path) for path in parsed_args.certificate],
             parsed_args.expiring_within,
@@ -145,11 +168,20 @@ class KeysRenew(output.Lister):
         )
         renewed = certificates.renew(
             ca_dir,
+            states,
             selected,
             Path(parsed_args.dir),
             parsed_args.days,
             parsed_args.role,
         )
+        for label, state in skipped.items():
+            self.report(f'Skipped {label} ({state}).')
+        if any(each.state == State.UNKNOWN for each, _ in renewed):
+            self.report(
+                'Warning: this host cannot tell whether a site with the state '
+                'unknown is retired. Check with "glance-geo site list" at a '
+                'node, and delete the new keys of retired sites.'
+            )
         return (*_COLUMNS, 'Directory'), [
             (*dataclasses.astuple(certificate), str(directory))
             for certificate, directory in renewed
@@ -214,7 +246,8 @@ class CAFinish(confirmation.DestructiveCommand):
         )
 
     def take_action(self, parsed_args):
+        ca_dir = Path(parsed_args.ca_dir)
         path = certificates.finish_ca_rotation(
-            Path(parsed_args.ca_dir), parsed_args.force
+            ca_dir, load_states(self.app, ca_dir), parsed_args.force
         )
         return ('File',), (str(path),)

@@ -24,6 +24,7 @@ format the results. The package itself does not parse arguments or print.
 - ``agents``: status, health, synchronization and audit of the local agent
 - ``certificates``, ``location_keys``: issuing and rotating keys
 - ``stores``: checking, repairing and garbage-collecting the chunk store
+- ``certificate_states``: which issued certificates are still in use
 - ``store_identity``: detecting a wrong or missing disk
 - ``referenced_data``: the image data that metadata expects on a node
 - ``adoption``: migrating the images of an existing Glance deployment

@@ -5,14 +5,20 @@ import contextlib
 import dataclasses
 import os
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 
 from glance_geo.conf import options
 from glance_geo.core import errors, site_names
 from glance_geo.core.interfaces.records import SiteRecords
+from glance_geo.core.records.record import Record
 from glance_geo.core.roles import Role
 from glance_geo.disk.atomic_write import write_file
+from glance_geo.operations.certificate_states import (
+    OBSOLETE,
+    CertificateStates,
+    State,
+)
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.pki import backup_reminder, ca, certificates
 from glance_geo.replication.pki.ca import IssuedCertificate
@@ -137,13 +143,23 @@ def create_node(
     return dataclasses.replace(_list_directory(directory), role=role)
 
 
+def load_states(ca_dir: Path, sites: Iterable[Record]) -> CertificateStates:
+    """Return the states of a CA's certificates, given the site records.
+
+    :raises ConfigurationInvalid: the directory contains no CA
+    """
+    issued = [entry.certificate for entry in ca.list_issued(ca_dir)]
+    return CertificateStates(sites, issued, time.time_ns() // 1000)
+
+
 def select_for_renewal(
     ca_dir: Path,
+    states: CertificateStates,
     sites: Collection[str],
     files: Sequence[Path] = (),
     expiring_within: int | None = None,
     everything: bool = False,
-) -> list[IssuedCertificate]:
+) -> tuple[list[IssuedCertificate], dict[str, State]]:
     """Select the certificates to renew, from those that a CA has issued.
 
     :param ca_dir: directory of the certificate authority (CA)
@@ -153,7 +169,10 @@ def select_for_renewal(
     :param expiring_within: select certificates that expire within this many
         days
     :param everything: select all certificates
+    :returns: the certificates to renew, and the state by label of those that
+        match but are obsolete. A named site's revoked ones are renewed.
     :raises ConfigurationInvalid: no criterion is given, or a site is unknown
+    :raises SiteRetired: a site or a file names a retired site
     """
     issued_certificates = ca.list_issued(ca_dir)
     missing = set(sites) - {
@@ -170,23 +189,31 @@ def select_for_renewal(
             'no certificates selected: specify site names, '
             '--expiring-within DAYS or --all'
         )
+    selected, skipped = [ca.read_issued(path) for path in files], {}
+    for site in (*sites, *(entry.certificate.site for entry in selected)):
+        states.check_member(site)
     now_us = time.time_ns() // 1000
-    return [ca.read_issued(path) for path in files] + [
-        entry
-        for entry in issued_certificates
-        if everything
-        or entry.certificate.site in sites
-        or (
+    for entry in issued_certificates:
+        is_named = entry.certificate.site in sites
+        is_expiring = (
             expiring_within is not None
             and entry.certificate.days_left(now_us) < expiring_within
         )
-    ]
+        if not (everything or is_named or is_expiring):
+            continue
+        state = states.of(entry.certificate)
+        if state in OBSOLETE and not (is_named and state is State.REVOKED):
+            skipped[entry.label] = state
+        else:
+            selected.append(entry)
+    return selected, skipped
 
 
 @dataclasses.dataclass(frozen=True)
 class CertificateSummary:
     """A summary of a certificate that the CA has issued to a node.
 
+    :ivar state: a value of ``certificate_states.State``
     :ivar expires_at: expiry date, formatted for display
     :ivar signed_by: name of the certificate authority (CA)
     :ivar addresses: host names or IP addresses at which peers reach the node
@@ -194,6 +221,7 @@ class CertificateSummary:
 
     site: str
     node: str
+    state: str
     days_left: int
     expires_at: str
     signed_by: str
@@ -201,11 +229,14 @@ class CertificateSummary:
     role: str
 
 
-def _summarize(entry: IssuedCertificate) -> CertificateSummary:
+def _summarize(
+    entry: IssuedCertificate, states: CertificateStates
+) -> CertificateSummary:
     certificate = entry.certificate
     return CertificateSummary(
         certificate.site,
         certificate.node,
+        states.of(certificate).value,
         certificate.days_left(time.time_ns() // 1000),
         certificates.date(certificate.expires_at),
         certificate.authority,
@@ -214,17 +245,20 @@ def _summarize(entry: IssuedCertificate) -> CertificateSummary:
     )
 
 
-def list_certificates(ca_dir: Path) -> list[CertificateSummary]:
+def list_certificates(
+    ca_dir: Path, states: CertificateStates
+) -> list[CertificateSummary]:
     """Return the latest certificate of each node, earliest expiry first.
 
     :raises ConfigurationInvalid: the directory contains no certificate
         authority
     """
-    return list(map(_summarize, ca.list_issued(ca_dir)))
+    return [_summarize(entry, states) for entry in ca.list_issued(ca_dir)]
 
 
 def renew(
     ca_dir: Path,
+    states: CertificateStates,
     selected: Sequence[IssuedCertificate],
     directory: Path,
     days: int,
@@ -241,9 +275,8 @@ def renew(
     for entry in selected:
         node_dir = directory / entry.label
         ca.renew_node(ca_dir, node_dir, entry, days, role)
-        renewed.append(
-            (_summarize(ca.read_issued(node_dir / 'site.crt')), node_dir)
-        )
+        issued = ca.read_issued(node_dir / 'site.crt')
+        renewed.append((_summarize(issued, states), node_dir))
     return renewed
 
 
@@ -264,7 +297,9 @@ def revoke(records: SiteRecords, current: Certificate) -> str:
     return certificates.date(current.issued)
 
 
-def finish_ca_rotation(ca_dir: Path, force: bool) -> Path:
+def finish_ca_rotation(
+    ca_dir: Path, states: CertificateStates, force: bool
+) -> Path:
     """Complete a CA rotation by removing the old CA from the trusted CAs.
 
     :param force: proceed even if sites still have certificates from the old CA
@@ -272,5 +307,9 @@ def finish_ca_rotation(ca_dir: Path, force: bool) -> Path:
     :raises ConfigurationInvalid: sites still have certificates from the old
         CA, or the CA replaces none
     """
-    ca.remove_replaced_ca(ca_dir, force)
+    ca.remove_replaced_ca(
+        ca_dir,
+        force,
+        lambda certificate: states.of(certificate) not in OBSOLETE,
+    )
     return ca_dir / 'ca.crt'

@@ -90,7 +90,7 @@ class CertificateMonitor:
                 *(
                     peer.client.certificate
                     for peer in self._peers.values()
-                    if peer.client.certificate
+                    if peer.client.certificate and not peer.retired
                 ),
             ],
             self._clock.time_us(),

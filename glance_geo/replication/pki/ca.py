@@ -9,7 +9,7 @@ copies, so the operator does not have to enter them again.
 import datetime
 import ipaddress
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -294,7 +294,11 @@ def copy_authority(directory: Path, target: Path) -> None:
     write_file(target / 'ca.key', _key_bytes(ca.key), 0o600)
 
 
-def remove_replaced_ca(directory: Path, force: bool = False) -> None:
+def remove_replaced_ca(
+    directory: Path,
+    force: bool = False,
+    is_used: Callable[[Certificate], bool] = lambda certificate: True,
+) -> None:
     """Finish a CA rotation by removing the previous CA from ``ca.crt``.
 
     The remaining certificate lists the keys of all removed CAs, also of those
@@ -304,6 +308,7 @@ def remove_replaced_ca(directory: Path, force: bool = False) -> None:
     :param directory: directory of the new certificate authority (CA)
     :param force: continue even if some sites still have certificates from the
         previous CA
+    :param is_used: returns False for a certificate that no member needs
     :raises ConfigurationInvalid: the directory contains no CA, the CA
         replaces none, or a node's latest certificate was signed by the
         previous CA
@@ -322,6 +327,7 @@ def remove_replaced_ca(directory: Path, force: bool = False) -> None:
             entry.certificate.site
             for entry in list_issued(directory)
             if entry.certificate.authority != name
+            and is_used(entry.certificate)
         }
     )
     if affected_sites and not force:
@@ -525,6 +531,19 @@ def renew_node(
     )
     ownership.make_directory(directory)
     _write_pair(directory, *pair)
+
+
+def is_related(directory: Path, ca_file: str) -> bool:
+    """Return True if a node's ``ca_file`` has the CA in a directory, or a CA
+    that it replaces.
+
+    :raises OSError, ValueError: a file is unreadable or malformed
+    """
+    own, trusted = (
+        {*record_keys.authority_keys(path.read_bytes())}
+        for path in (directory / 'ca.crt', Path(ca_file))
+    )
+    return bool(own & trusted)
 
 
 def authority_name(directory: Path) -> str:

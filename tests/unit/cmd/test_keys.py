@@ -57,6 +57,7 @@ def test_ca_lists_the_issued_certificates(ca_dir):
         ('rennes', 'b', 39),
         ('paris', 'paris', 699),
     ]
+    assert {row['state'] for row in rows} == {'unknown'}
     assert rows[0]['addresses'] == ['10.0.0.1', 'a.example']
     with pytest.raises(errors.ConfigurationInvalid, match='ca init'):
         run(keys.KeysList, '--ca-dir', str(ca_dir.parent))
