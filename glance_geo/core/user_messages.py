@@ -70,7 +70,8 @@ _TEXTS: dict[type[BaseException], str] = {
     ),
     errors.RecordCorrupt: (
         'A metadata record that this request needs '
-        'cannot be read at {site}. Contact the operator.'
+        'cannot be read at {site}. Try again later, or use another site. If '
+        'the problem persists, contact the operator.'
     ),
     errors.RecordTooNew: (
         'A metadata record that this request needs was '
@@ -89,6 +90,26 @@ _DEFAULT_TEXT = (
     f'The request cannot be completed at {{site}} now. {_TRY_AGAIN} If the '
     'problem persists, give the request ID to the operator.'
 )
+# The first matching class gives the HTTP status of a failed metadata request.
+_STATUSES = {
+    errors.BackendUnavailable: 503,
+    errors.Unreachable: 503,
+    errors.DiskFull: 503,
+    errors.RecordCorrupt: 503,
+    errors.RecordTooNew: 503,
+    errors.RecordTooLarge: 413,
+    errors.RecordInvalid: 400,
+    errors.WriteForbidden: 403,
+    errors.SiteRetired: 409,
+}
+
+
+def http_status(error: BaseException) -> int:
+    """Return the HTTP status for a failed metadata request; 500 for a bug."""
+    return next(
+        (code for kind, code in _STATUSES.items() if isinstance(error, kind)),
+        500,
+    )
 
 
 def message_for(

@@ -27,6 +27,7 @@ def metadata_status(site: str, records: SiteRecords) -> AgentStatus:
     It contains the version vector, site membership, zones and releases, and up
     to 100 each of the unreadable, oversized and quarantined records.
     """
+    records.damage.verify()
     sites = list(records.list('site'))
     return AgentStatus(
         site=site,

@@ -16,15 +16,6 @@ INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 
 # Messages can quote the caller's input, so their length is limited.
 _MESSAGE_MAXIMUM = 2000
-_STATUSES = {
-    errors.BackendUnavailable: 503,
-    errors.Unreachable: 503,
-    errors.DiskFull: 503,
-    errors.RecordTooLarge: 413,
-    errors.WriteForbidden: 403,
-    errors.SiteRetired: 409,
-    Exception: 500,
-}
 
 
 class ApiError(Exception):
@@ -74,9 +65,7 @@ def from_exception(error: Exception, site: str | None) -> ApiError:
             'If the problem persists, the operator must start '
             'glance-geo-agent.',
         )
-    status = next(
-        code for kind, code in _STATUSES.items() if isinstance(error, kind)
-    )
+    status = user_messages.http_status(error)
     return ApiError(status, user_messages.message_for(error, site))
 
 

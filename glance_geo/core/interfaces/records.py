@@ -378,6 +378,15 @@ class DatabaseConfirmation(Protocol):
         """
 
 
+class ReportedDamage(Protocol):
+    """The records that any process of this site has failed to decode."""
+
+    def verify(self) -> list[str]:
+        """Read these records again, update ``SiteRecords.unreadable``, and
+        return up to 100 keys that are still unreadable.
+        """
+
+
 class RecordAudit(Protocol):
     """Anti-entropy operations, which compare records with those of other sites
     and with the local index.
@@ -624,6 +633,10 @@ class SiteRecords(RecordWriter, Protocol):
     @property
     def new_database(self) -> DatabaseConfirmation:
         """Whether the database is known to be on the right disk."""
+
+    @property
+    def damage(self) -> ReportedDamage:
+        """The unreadable records that any process has reported."""
 
     def countersign_pending(self) -> None:
         """Make the countersignatures that earlier merges could not write."""

@@ -13,18 +13,6 @@ from glance_geo.core import errors, user_messages
 INCIDENTS = logs.Incidents(logging.getLogger(__name__))
 _METADATA = 'Image metadata'
 
-# The first matching class selects the HTTP error. The fallback is HTTP 500.
-_HTTP_ERRORS = {
-    errors.BackendUnavailable: webob.exc.HTTPServiceUnavailable,
-    errors.Unreachable: webob.exc.HTTPServiceUnavailable,
-    errors.DiskFull: webob.exc.HTTPServiceUnavailable,
-    errors.RecordTooLarge: webob.exc.HTTPRequestEntityTooLarge,
-    errors.RecordInvalid: webob.exc.HTTPBadRequest,
-    errors.WriteForbidden: webob.exc.HTTPForbidden,
-    errors.SiteRetired: webob.exc.HTTPConflict,
-    Exception: webob.exc.HTTPInternalServerError,
-}
-
 
 def record_success() -> None:
     """Record that a data API call succeeded, which ends any logged outage of
@@ -53,11 +41,8 @@ def to_http_error(
             error,
             logging.ERROR,
         )
-    response = next(
-        http_class
-        for error_class, http_class in _HTTP_ERRORS.items()
-        if isinstance(error, error_class)
-    )(explanation=text)
+    status = user_messages.http_status(error)
+    response = webob.exc.status_map[status](explanation=text)
     if response.code == webob.exc.HTTPServiceUnavailable.code:
         response.headers['Retry-After'] = user_messages.RETRY_AFTER
     return response

@@ -10,6 +10,7 @@
 - ``writers``, ``sibling_writer`` and ``incarnations`` assign dots to writes.
   ``identity`` and ``fence`` prevent the reuse of a dot.
 - ``new_database`` tells a new site from one whose disk is not mounted.
+- ``damage_reports`` tells the agent of records that a process cannot decode.
 - ``limits`` enforces size limits, and ``usage`` tracks per-project totals.
 - ``lookups`` finds sites and moved images without an index query.
 - ``local_state`` stores unreplicated documents, among them the

@@ -63,15 +63,6 @@ class RecordAuditor:
             # early.
             batch = self._backend.scan(*scan_args)
         last = None if len(batch) < limit else batch[-1][0]
-        for key in set(self._records.unreadable) - record_digests.keys():
-            kind, _, id = key.partition('/')
-            if (
-                index_terms.kind_index(kind) == index
-                and id.encode() > after
-                and (last is None or id.encode() <= last)
-                and self._backend.get(key) is None
-            ):
-                del self._records.unreadable[key]
         return record_digests, last
 
     def count_records(

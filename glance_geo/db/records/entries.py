@@ -29,7 +29,6 @@ from glance_geo.db.records.undo_log import UndoLog
 LOG = logging.getLogger(__name__)
 
 _BATCH = 200
-UNREADABLE = (errors.RecordCorrupt, errors.RecordTooNew)
 
 
 def key_of(kind: str, id: str) -> str:
@@ -170,7 +169,7 @@ class RecordEntries:
         entry = self.backend.get(key)
         try:
             return {} if entry is None else self.state(key, entry).seen
-        except UNREADABLE:
+        except errors.UNREADABLE_RECORD:
             return {}
 
     # -- multiple records --
@@ -238,7 +237,7 @@ class RecordEntries:
         for key, entry in entries:
             try:
                 record = self.state(key, entry)
-            except UNREADABLE as error:
+            except errors.UNREADABLE_RECORD as error:
                 self.note_unreadable(key, str(error))
                 yield Unreadable(key, str(error))
                 continue
@@ -287,14 +286,15 @@ class RecordEntries:
         """Look up the records whose value in an index starts with ``prefix``.
 
         :param index: name of the secondary index
-        :returns: (raw backend entry, decoded record) for each readable match
+        :returns: (raw backend entry, decoded record) for each match
+        :raises RecordCorrupt, RecordTooNew: a match cannot be decoded
         """
         return [
             (entry, record)
             for term, key, entry in self.backend.fetch(
                 index, prefix, index_terms.after(prefix)
             )
-            for record in self.readable([(key, entry)])
+            if not (record := self.read(key, entry)).is_marker
         ]
 
     def states(self, keys: Sequence[str]) -> Iterator[Record | Unreadable]:
@@ -384,7 +384,7 @@ class RecordEntries:
             return False
         try:
             self.state(key, entry)
-        except UNREADABLE:
+        except errors.UNREADABLE_RECORD:
             return True
         return False
 

@@ -19,7 +19,7 @@ from glance_geo.core.records.record import Creation, Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.topology import site_of
 from glance_geo.db.records import index_terms
-from glance_geo.db.records.entries import UNREADABLE, RecordEntries
+from glance_geo.db.records.entries import RecordEntries
 from glance_geo.db.records.local_state import wall_ms
 
 PAGE = 'page'
@@ -62,7 +62,7 @@ class RecordCollector:
             return entry is not None and deletion_markers.proves_deletion(
                 self._records.state(key, entry), creation
             )
-        except UNREADABLE:
+        except errors.UNREADABLE_RECORD:
             return False
 
     def images_with_field_tombstones(self) -> Iterator[Record]:
@@ -70,7 +70,7 @@ class RecordCollector:
         for _, key, entry in self._records.positions(index_terms.REMOVED):
             try:
                 yield self._records.state(key, entry)
-            except UNREADABLE as error:
+            except errors.UNREADABLE_RECORD as error:
                 self._records.note_unreadable(key, str(error))
 
     def is_dead(self, record: Record) -> bool:
@@ -107,7 +107,7 @@ class RecordCollector:
                 entry is not None
                 and self._records.state(f'image/{image}', entry).is_marker
             )
-        except UNREADABLE:
+        except errors.UNREADABLE_RECORD:
             return False
 
     def _is_report_of_retired_site(self, record: Record) -> bool:
@@ -171,7 +171,7 @@ class RecordCollector:
                 compacted = page.includes_report(
                     self._records.state(key, entry)
                 )
-            except UNREADABLE:
+            except errors.UNREADABLE_RECORD:
                 compacted = False
             if not compacted or not self.purge(key, entry.token):
                 remaining.add(images[key])
@@ -237,7 +237,7 @@ class RecordCollector:
         ):
             try:
                 record = self._records.state(key, entry)
-            except UNREADABLE as error:
+            except errors.UNREADABLE_RECORD as error:
                 self._records.note_unreadable(key, str(error))
                 continue
             # A stale Riak replica can list a record that is live again.

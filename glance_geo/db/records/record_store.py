@@ -44,6 +44,7 @@ from glance_geo.core.roles import Role
 from glance_geo.core.user_messages import describe_record
 from glance_geo.db.records import incarnations
 from glance_geo.db.records.audit import RecordAuditor
+from glance_geo.db.records.damage_reports import DamageReports
 from glance_geo.db.records.entries import RecordEntries, key_of
 from glance_geo.db.records.gc import RecordCollector
 from glance_geo.db.records.limits import WriteLimiter
@@ -87,6 +88,7 @@ class RecordStore(RecordEntries):
     :ivar replication: the version vector, and the records that a peer lacks
     :ivar rollbacks: detects a restored database, and recovers from it
     :ivar new_database: detects an empty mount point in place of the disk
+    :ivar damage: the records that any process could not decode
     :ivar rounds: determines the writes that all sites have
     :ivar gc: removes tombstones and obsolete records
     :ivar audit: supports anti-entropy, and verifies the indexes
@@ -108,6 +110,7 @@ class RecordStore(RecordEntries):
         super().__init__(backend, site)
         self.trash_period_us = trash.period_us(trash_days)
         self.keys = keys
+        self.damage = DamageReports(self)
         # Every site can write to a shared backend directly.
         self._signatures = (
             RecordSignatures(self, keys)
@@ -141,6 +144,13 @@ class RecordStore(RecordEntries):
     def role(self) -> Role:
         """The role in this node's certificate."""
         return self.keys.role if self.keys else Role.CORE
+
+    def state(self, key: str, entry: Entry) -> Record:
+        try:
+            return super().state(key, entry)
+        except errors.UNREADABLE_RECORD:
+            self.damage.add(key)
+            raise
 
     def sign(self, record: Record) -> Record:
         """Return a stored record in the form that other sites accept."""

@@ -39,7 +39,7 @@ from glance_geo.core.roles import Role
 from glance_geo.core.site_info import SiteInfo
 from glance_geo.core.topology import incarnation_site
 from glance_geo.core.user_messages import describe_name
-from glance_geo.db.records.entries import UNREADABLE, RecordEntries
+from glance_geo.db.records.entries import RecordEntries
 
 # An edge site must leave space in a record for the writes of core sites.
 # Otherwise it could make its own retirement too large to replicate.
@@ -84,7 +84,7 @@ class RecordSignatures:
     def _site_record(self, site: str | None) -> Record | None:
         try:
             return self._records.get('site', site) if site else None
-        except UNREADABLE:
+        except errors.UNREADABLE_RECORD:
             return None
 
     def sign(self, record: Record) -> Record:
@@ -438,7 +438,7 @@ class SignedMerge:
                 denial = decisions.alias_denial(
                     self._records, state, version.signer.site, known
                 )
-            except UNREADABLE as error:
+            except errors.UNREADABLE_RECORD as error:
                 raise errors.RecordInvalid(
                     f"cannot check the image's locations: {error}"
                 ) from error

@@ -446,6 +446,7 @@ class RangeAudit:
         if self._differing or self._listed:
             return True
         self.done.compared = len(self._own)
+        self._records.damage.verify()
         self.done.unreadable = len(self._records.unreadable)
         if self.done.merged or self.done.dropped:
             LOG.warning(

@@ -49,8 +49,8 @@ class DigestCache:
     """Merkle tree of the digests of all local records, kept up to date for
     anti-entropy. Thread-safe.
 
-    :ivar damage_found: emitted when a full scan finds records that were
-        damaged or lost without a write
+    :ivar damage_found: emitted when records were damaged or lost without a
+        write
     :ivar completed_scans: number of full scans so far
     """
 

@@ -193,20 +193,22 @@ class PeerMaintenance:
         self._interrupted = False
 
     def run_once(self) -> bool:
-        """Exchange the stability round, retry rejected records, and run a few
-        steps of an audit, if they are due.
+        """Exchange the stability round, fetch damaged and rejected records,
+        and run a few steps of an audit, if they are due.
 
         :returns: True if local records changed
         """
         now = self._clock.monotonic()
         if self._records.replicates:
             return False
+        repaired = self.repaired
+        # This comes first, because a round fails if a site record is damaged.
+        self._repair_damaged()
         if now >= self._round_due:
             self._round_due = now + self._round_interval
             self._agreed = gc.exchange_round(
                 self._records, self._peer, self._agreed
             )
-        repaired = self.repaired
         if now >= self._retry_due:
             self._retry_rejected(now)
         if not self._audit_interval or now < self._audit_due:
@@ -218,6 +220,16 @@ class PeerMaintenance:
                 self._audit_interval, _NOT_READY_SECONDS
             )
         return self.repaired != repaired
+
+    def _repair_damaged(self) -> None:
+        """Replace the local records that are unreadable with the peer's."""
+        keys = self._records.damage.verify()
+        if keys and (
+            count := fetch(self._records, self._peer, keys, self._ask, keys)
+        ):
+            self.repaired += count
+            # Another peer may have a later version of these records.
+            self._digests.damage_found.emit()
 
     def _retry_rejected(self, now: float) -> None:
         """Request the quarantined records again, at growing intervals.

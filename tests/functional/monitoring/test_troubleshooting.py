@@ -412,9 +412,11 @@ def damaged_record(at):
     return lambda: at.paris.images.show(image)
 
 
-@provokes('Requests for one image fail with HTTP 500')
+@provokes('Requests for one image fail with HTTP 503')
 def record_is_corrupt(at):
-    return Fault(at.paris, damaged_record(at))
+    probe = damaged_record(at)
+    at.cloud.isolate(at.paris)
+    return Fault(at.paris, probe, before=at.cloud.heal)
 
 
 @provokes('The SQLite database is missing or damaged', 'deleted', 'garbage')
