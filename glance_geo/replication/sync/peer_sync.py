@@ -224,9 +224,15 @@ class PeerMaintenance:
     def _repair_damaged(self) -> None:
         """Replace the local records that are unreadable with the peer's."""
         keys = self._records.damage.verify()
-        if keys and (
-            count := fetch(self._records, self._peer, keys, self._ask, keys)
-        ):
+        if not keys:
+            return
+        try:
+            count = fetch(self._records, self._peer, keys, self._ask, keys)
+        except errors.BackendUnavailable:
+            # A corrupt database page cannot be overwritten. The status reports
+            # its records, and the other maintenance must continue.
+            return
+        if count:
             self.repaired += count
             # Another peer may have a later version of these records.
             self._digests.damage_found.emit()

@@ -108,6 +108,7 @@ def test_p7_a_new_site_that_reuses_a_deleted_id_loses_it(cloud):
     paris.images.delete(ID)
     cloud.wait_for(lambda: is_collected(*cloud), 300)
     lyon = cloud.add('lyon')
+    lyon.run('store', 'accept')  # It has no peer that confirms it.
     lyon.images.of('another project', is_admin=True).create(
         id=ID, visibility='public'
     )
