@@ -66,7 +66,7 @@ def add_role_argument(parser, default):
 
 
 class KeysList(output.Lister):
-    """List the issued certificates with their states and expiry dates.
+    """List the issued certificates and their expiry dates.
 
     The command reads the directory of the certificate authority (CA), and does
     not contact the sites. The certificate that expires first is listed first.

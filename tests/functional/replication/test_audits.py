@@ -36,10 +36,11 @@ def test_p4_an_audit_fetches_only_lost_and_damaged_records(cloud):
     rennes.records.backend.delete(f'image/{images[3]}')
     damage(rennes.records, f'image/{images[7]}', 'cut short')
     cloud.sleep(15)
-    # An image list would report the damaged record to the agent.
-    assert rennes.records.get('image', images[3]) is None
+    assert images[3] not in rennes.images.list()
     assert audit(paris) == (0, 0)
-    assert audit(rennes) == (2, 0)
+    audit(rennes)
+    # The agent can fetch the damaged record before the audit reaches it.
+    assert sum(peer.audit_repaired for peer in rennes.status().peers) == 2
     assert rennes.images.list().keys() == {*images}
     assert not paris.status().rejected_requests
 
