@@ -57,6 +57,11 @@ class SiteInfo:
     nodes: Mapping[str, str] = dataclasses.field(default_factory=dict)
     unknown: Mapping[str, Any] = dataclasses.field(default_factory=dict)
 
+    @property
+    def is_published(self) -> bool:
+        """False if the site has not described itself yet."""
+        return self != SiteInfo(role=self.role, zone=self.zone)
+
     @classmethod
     def from_record(cls, record: Record | None) -> Self:
         """Decode a site's description, and apply what core sites assigned.

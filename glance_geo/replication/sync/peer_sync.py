@@ -227,7 +227,10 @@ class PeerMaintenance:
         if not keys:
             return
         try:
-            count = fetch(self._records, self._peer, keys, self._ask, keys)
+            # These records exist here, so they were not garbage-collected.
+            count = fetch(
+                self._records, self._peer, keys, self._ask, lambda _: True
+            )
         except errors.BackendUnavailable:
             # A corrupt database page cannot be overwritten. The status reports
             # its records, and the other maintenance must continue.

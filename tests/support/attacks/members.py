@@ -14,6 +14,7 @@ from glance_geo.core.records.record import (
     Sibling,
     SignedVersion,
 )
+from glance_geo.core.user_messages import describe_record
 from glance_geo.replication.rpc import framing
 from tests.support.attacks import mutations, ordinary
 
@@ -57,7 +58,7 @@ def quarantine_reasons(node, key):
     return ' '.join(
         entry.reason
         for entry in node.status().quarantined
-        if (entry.peer, entry.key) == ('nantes', key)
+        if (entry.peer, entry.key) == ('nantes', describe_record(key))
     )
 
 
