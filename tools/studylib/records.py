@@ -5,7 +5,7 @@ Hundreds of sites repeat the same queries, so results are cached until the
 site's data changes.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, TypeVar
 
 from glance_geo.core.records.record import Context, Record
@@ -58,8 +58,10 @@ class _CachedLog(ReplicationLog):
     def vector(self) -> Context:
         return Vector(self._records.cached('vector', None, super().vector))
 
-    def _incarnations_newer_than(self, than: Mapping[str, int]) -> list[str]:
-        query = super()._incarnations_newer_than
+    def writes_after(self, than, limit=1):
+        query = super().writes_after
+        if limit > 1:
+            return query(than, limit)
         return self._records.cached('newer', than, lambda: query(than))
 
 

@@ -20,8 +20,7 @@ COLUMNS = ('display_name', 'description', 'visibility', 'protected', 'owner')
 def sort_rows(
     rows: list[Row], sort_key: str, sort_dir: str, columns: Iterable[str]
 ) -> None:
-    """Sort metadata definition rows in place, breaking ties by creation time
-    and ID.
+    """Sort rows in place, breaking ties by creation time and ID.
 
     :param sort_dir: ``asc`` or ``desc``
     :param columns: the valid sort keys besides ``id``, ``created_at`` and

@@ -6,7 +6,6 @@ that never finished also expires once no worker can still be running it; see
 ``core/records/lifetimes.py``.
 """
 
-import functools
 import json
 import uuid
 from collections.abc import Mapping
@@ -20,6 +19,7 @@ from glance_geo.core.records.image_fields import Row
 from glance_geo.core.records.record import Record
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.calls.base import DataAPICalls, now_us
+from glance_geo.db.calls.namespace_rows import page, sort_rows
 from glance_geo.db.records import index_terms
 
 _COLUMNS = (
@@ -51,11 +51,6 @@ def _to_fields(values: Mapping[str, Any]) -> dict[str, Any]:
                 value = json.dumps(value)
             fields[name] = value
     return fields
-
-
-def _sort_key(key: str, row: Mapping[str, Any]) -> tuple[bool, Any]:
-    """Return a task's sort key for one column. None sorts first."""
-    return row[key] is not None, row[key]
 
 
 def _row(record: Record, with_info: bool = True) -> Row:
@@ -243,17 +238,5 @@ class TaskCalls(DataAPICalls):
                 tasks.append(marker_row)
         if sort_key not in ('id', *_COLUMNS):
             raise exception.InvalidSortKey()
-        keys = ['created_at', 'id']
-        if sort_key not in keys:
-            keys.insert(0, sort_key)
-        for key in reversed(keys):
-            tasks.sort(
-                key=functools.partial(_sort_key, key),
-                reverse=sort_dir == 'desc',
-            )
-        if marker is not None:
-            marker_index = next(
-                index for index, row in enumerate(tasks) if row['id'] == marker
-            )
-            tasks = tasks[marker_index + 1 :]
-        return tasks[:limit]
+        sort_rows(tasks, sort_key, sort_dir, _COLUMNS)
+        return page(tasks, marker, limit)

@@ -10,7 +10,7 @@ an interrupted sync.
 import dataclasses
 from collections.abc import Iterator, Mapping
 
-from glance_geo.core.interfaces.backend import Range
+from glance_geo.core.interfaces.backend import Position, Range
 from glance_geo.core.records import validation, vectors
 from glance_geo.core.records.pages import RecordPage
 from glance_geo.core.records.record import (
@@ -218,7 +218,7 @@ class ReplicationLog:
             ):
                 yield from self._records.available_states(keys)
             return
-        for name in self._incarnations_newer_than(than):
+        for name in self.writes_after(than):
             for _, record in self._of_index(
                 index_terms.SEEN + name, than.get(name, 0) + 1, sent
             ):
@@ -247,7 +247,7 @@ class ReplicationLog:
         last = self._backend.last_number()
         if last == self._reported_number:
             return
-        for name in self._incarnations_newer_than(self._reported):
+        for name in self.writes_after(self._reported):
             reached = self._reported.get(name, 0)
             for number, record in self._of_index(
                 index_terms.SEEN + name, reached + 1, set()
@@ -322,7 +322,7 @@ class ReplicationLog:
                 yield record
                 count, marked = count + 1, term
         done: Context = {}
-        newer = self._incarnations_newer_than(than)
+        newer = self.writes_after(than)
         for name in newer:
             number = peer_counter = than.get(name, 0)
             index = index_terms.SEEN + name
@@ -352,8 +352,11 @@ class ReplicationLog:
                 else max(number, local_counter)
             )
 
-    def _incarnations_newer_than(self, than: Mapping[str, int]) -> list[str]:
-        """Return the incarnations with local writes that ``than`` lacks.
+    def writes_after(
+        self, than: Mapping[str, int], limit: int = 1
+    ) -> dict[str, list[Position]]:
+        """Return, by incarnation, the index positions of up to ``limit``
+        local writes that the version vector ``than`` lacks.
 
         There can be hundreds of incarnations, mostly unchanged, so all are
         queried in one request. Writes beyond the local version vector count
@@ -363,21 +366,19 @@ class ReplicationLog:
             index.removeprefix(index_terms.SEEN)
             for index in self._backend.indexes(index_terms.SEEN)
         ]
-        first_positions, _ = self._backend.scan_and_get(
+        scans, _ = self._backend.scan_and_get(
             [
                 Range(
                     index_terms.SEEN + name,
                     b'%016x' % (than.get(name, 0) + 1),
-                    limit=1,
+                    limit=limit,
                 )
                 for name in names
             ]
         )
-        return [
-            name
-            for name, any_newer in zip(names, first_positions, strict=True)
-            if any_newer
-        ]
+        return {
+            name: scan for name, scan in zip(names, scans, strict=True) if scan
+        }
 
     def _markers_after(
         self, after: bytes

@@ -227,27 +227,14 @@ class StabilityTracker:
         incarnations are included.
         """
         local_vector = vectors.without_seals(self._log.vector())
-        names = [
-            index.removeprefix(index_terms.SEEN)
-            for index in self._backend.indexes(index_terms.SEEN)
-        ]
-        scans, _ = self._backend.scan_and_get(
-            [
-                Range(
-                    index_terms.SEEN + name,
-                    b'%016x' % (local_vector.get(name, 0) + 1),
-                    limit=_BEYOND_MAXIMUM,
-                )
-                for name in names
-            ]
-        )
+        beyond = self._log.writes_after(local_vector, _BEYOND_MAXIMUM)
         return {
             name: hashlib.blake2b(
                 repr((local_vector.get(name, 0), positions)).encode(),
                 digest_size=8,
             ).digest()
-            for name, positions in zip(names, scans, strict=True)
-            if 0 < len(positions) < _BEYOND_MAXIMUM
+            for name, positions in beyond.items()
+            if len(positions) < _BEYOND_MAXIMUM
         }
 
     def _pruning_digests(
