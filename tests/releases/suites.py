@@ -11,6 +11,8 @@ import re
 _PYTEST = 'python3 -m pytest -q -rfE --tb=short -p no:cacheprovider'
 _OURS = '_on_sqlite'
 _CONFIGURATION = 'tests/functional/configuration'
+# The golden files do not depend on the release of Glance.
+CONFORMANCE = 'tests/conformance --ignore-glob="*_formats.py" -m "not long"'
 _V2 = 'tests/glance/test_glance_v2_api.py'
 # The other backends are tested with one release; Debian lacks their servers.
 _BACKENDS = (
@@ -37,7 +39,7 @@ def _passes(run, line):
 
 
 def conformance(run):
-    _passes(run, f'{_PYTEST} tests/conformance -m "not long" {_BACKENDS}')
+    _passes(run, f'{_PYTEST} {CONFORMANCE} {_BACKENDS}')
 
 
 def data_api(run):

@@ -56,7 +56,7 @@ def test_the_package_has_every_driver(machine):
         'cd ~/glance_geo; python3 -m pytest -q -p no:cacheprovider '
         'tests/functional/riak/test_riak_security.py '
         'tests/unit/db/backends/test_url_secrets.py '
-        'tests/conformance -m "not long" -k "riak or url_secrets"'
+        f'{suites.CONFORMANCE} -k "riak or url_secrets"'
     )
     machine.check_output(
         f'cd /; python3 -c {shlex.quote(suites.LOAD_DRIVERS)}'
