@@ -11,10 +11,7 @@ import glance
 import hypothesis
 import pytest
 import tqdm
-
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / 'tools'))
-
-from geolab import isolation, layout, planning, processes  # noqa: E402
+from geolab import isolation, layout, planning, processes
 
 # Isolate the tests from a real site that may run on this machine. This must
 # precede the import of stevedore, which then chooses its cache directory.

@@ -37,15 +37,6 @@ class Inputs:
     all: list[Path]
 
 
-def not_zero(path):
-    """Return the number of bytes in a file's non-zero blocks."""
-    total = 0
-    with open(path, 'rb') as file:
-        while block := file.read(_BLOCK):
-            total += len(block) if block != _ZEROS[: len(block)] else 0
-    return total
-
-
 def _dense(source, path, seed):
     """Write an image's non-zero blocks, mixed with 25 % random blocks."""
     rng = random.Random(seed)

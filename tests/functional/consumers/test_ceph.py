@@ -11,7 +11,7 @@ import pytest
 
 from tests.functional.consumers.test_nova import PYTHON, result, start
 from tests.support.servers.ceph import Ceph
-from tests.support.sites.labs import Client, Lab, geo_json, purge, wait
+from tests.support.sites.labs import Lab, geo_json, purge, wait
 
 pytestmark = [
     pytest.mark.real_servers,
@@ -81,16 +81,6 @@ def lab(ceph, tmp_path_factory, request):
 @pytest.fixture
 def data(rng):
     return rng.randbytes(3 * 2**20)
-
-
-@pytest.fixture
-def paris(lab):
-    return Client(lab, 'paris')
-
-
-@pytest.fixture
-def rennes(lab):
-    return Client(lab, 'rennes')
 
 
 def upload(client, data, policy='everywhere', **values):

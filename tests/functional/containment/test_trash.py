@@ -35,8 +35,6 @@ pytestmark = pytest.mark.hostile
 
 __all__ = ['cloud']
 
-DAY_US = 86_400_000_000
-
 
 def create(cloud, home, **fields):
     cloud.create(home, uploads.fields(home, ID, b'm' * 32, 1) | fields, ID)

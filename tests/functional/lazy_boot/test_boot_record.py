@@ -14,7 +14,7 @@ from geolab import compute, processes
 from glance_geo_boot import record
 from glance_geo_boot.glance import PROFILE
 from glance_geo_boot.profile import HEADER, Profile
-from tests.support.sites.labs import Client, serve
+from tests.support.sites.labs import serve
 
 pytestmark = [
     pytest.mark.real_servers,
@@ -55,11 +55,6 @@ def qcow2(directory, data):
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
     yield from serve(tmp_path_factory.mktemp('lab'), ('paris',))
-
-
-@pytest.fixture
-def admin(lab):
-    return Client(lab, 'paris', 'root:demo:admin')
 
 
 @pytest.fixture

@@ -10,12 +10,9 @@ import subprocess
 import sys
 
 import pytest
+from geolab import cockroach
 
 from tests import ROOT
-
-sys.path.insert(0, str(ROOT / 'tools'))
-
-from geolab import cockroach  # noqa: E402
 
 SITES = {
     name: {

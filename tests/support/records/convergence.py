@@ -21,7 +21,7 @@ class Wire(Peer):
         return super().records(*arguments, **options)
 
 
-def snapshot(backend, url='memory://'):
+def snapshot(backend):
     """Return a backup of an in-memory backend."""
     return copy.deepcopy(
         {
@@ -32,7 +32,7 @@ def snapshot(backend, url='memory://'):
     )
 
 
-def restored(backend, url, backup):
+def restored(backend, backup):
     """Replace the data of an in-memory backend with a backup."""
     vars(backend).update(copy.deepcopy(backup))
     backend.renew_generation()  # a process that restarts has a new one

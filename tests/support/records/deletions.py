@@ -62,7 +62,7 @@ class SyncedStores:
             self.meet()
 
     def restore_backup(self, name, backup):
-        backend = restored(self.stores[name].backend, URL, backup)
+        backend = restored(self.stores[name].backend, backup)
         self.stores[name] = RecordStore(backend, name)
 
     def check_equal(self):

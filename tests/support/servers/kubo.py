@@ -7,18 +7,13 @@ if the configured binary does not work.
 """
 
 import subprocess
-import sys
 import time
 from pathlib import Path
 
 import pytest
+from geolab import ipfs, lab, planning
 
 from glance_geo.store.ipfs.node import IPFSNode
-from tests import ROOT
-
-sys.path.insert(0, str(ROOT / 'tools'))
-
-from geolab import ipfs, lab, planning  # noqa: E402
 
 
 def skip_if_unavailable():

@@ -6,19 +6,14 @@ import shutil
 import signal
 import socket
 import subprocess
-import sys
 import tempfile
 from pathlib import Path
 
 import pytest
 import redis
+from geolab import planning
 
-from tests import ROOT
 from tests.support.harness.polling import poll
-
-sys.path.insert(0, str(ROOT / 'tools'))
-
-from geolab import planning  # noqa: E402
 
 PROGRAM_VARIABLE = 'GLANCE_GEO_TEST_REDIS_SERVER'
 """Names a program to run instead of ``redis-server``."""

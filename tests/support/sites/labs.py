@@ -6,23 +6,20 @@ import subprocess
 import sys
 
 import httpx
+from geolab import keystone, processes, services
+from geolab.lab import Lab  # noqa: F401
+from geolab.layout import Stores  # noqa: F401
+from geolab.processes import LabError  # noqa: F401
 
+from glance_geo.core.records.resolution import AVAILABILITY, HOME
+from glance_geo.operations import stores
+from glance_geo.replication.rpc.local_client import LocalAgent
+from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests import ROOT
+from tests.support.harness.polling import poll
 
 SITES = ('paris', 'rennes', 'nantes')
 TOOLS = ROOT / 'tools'
-sys.path.insert(0, str(TOOLS))
-
-from geolab import keystone, processes, services  # noqa: E402
-from geolab.lab import Lab  # noqa: E402, F401
-from geolab.layout import Stores  # noqa: E402, F401
-from geolab.processes import LabError  # noqa: E402, F401
-
-from glance_geo.core.records.resolution import AVAILABILITY, HOME  # noqa: E402
-from glance_geo.operations import stores  # noqa: E402
-from glance_geo.replication.rpc.local_client import LocalAgent  # noqa: E402
-from glance_geo.store.chunks.chunkstore import ChunkStore  # noqa: E402
-from tests.support.harness.polling import poll  # noqa: E402
 
 
 def wait(condition, seconds=30, what='not in time'):

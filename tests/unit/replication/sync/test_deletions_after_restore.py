@@ -21,7 +21,6 @@ from tests.support.records.convergence import snapshot
 from tests.support.records.deletions import (
     DELETED,
     SITES,
-    URL,
     SyncedStores,
     _delete_image_with_replica,
     _image,
@@ -55,7 +54,7 @@ def test_p4_purged_record_stays_deleted_after_a_restore(sites, what, name):
     make(sites.api('paris'))
     sites.meet()
     assert sites.live(kind)
-    backup = snapshot(sites[name].backend, URL)
+    backup = snapshot(sites[name].backend)
     delete(sites.api('paris'))
     sites.meet()
     assert not sites.live(kind)
@@ -134,7 +133,7 @@ def test_p4_deleted_part_stays_deleted_after_a_restore(sites, part):
     make, delete, shows = PARTS[part]
     make(sites.api('paris'))
     sites.meet()
-    backup = snapshot(sites['rennes'].backend, URL)
+    backup = snapshot(sites['rennes'].backend)
     assert shows(sites.api('rennes'))
     delete(sites.api('paris'))
     sites.forget()
@@ -202,7 +201,7 @@ def test_p4_task_marker_expires_with_the_task(sites, monkeypatch):
     """The marker lasts exactly as long as the task could return unfinished."""
     task(sites['paris'], ID, lifetimes.TASK_DAYS - 1)
     sites.meet()
-    backup = snapshot(sites['rennes'].backend, URL)
+    backup = snapshot(sites['rennes'].backend)
     sites.api('paris').task_delete(ADMIN, ID)
     assert sites.forget() == 3
     assert [
