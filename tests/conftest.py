@@ -135,3 +135,8 @@ def restore_working_directory():
     """libfuse changes to ``/`` when a test serves a mount in its process."""
     with contextlib.chdir('.'):
         yield
+
+
+@pytest.fixture
+def in_glance_work_directory(glance_work_directory, monkeypatch):
+    monkeypatch.chdir(glance_work_directory)

@@ -16,6 +16,7 @@ from glance_geo.core.interfaces.backend import Repair, Term, Trait
 from glance_geo.core.interfaces.backend_state import BackendState, read_state
 from glance_geo.db.backends import open_backend
 from tests.support.harness import tiers
+from tests.support.harness.threads import run_threads
 from tests.support.servers import cockroach, metadata_backends
 from tests.support.servers.metadata_backends import NAMES
 
@@ -328,11 +329,7 @@ def test_of_concurrent_writers_one_wins_each_round(engine):
                 except errors.StaleToken:
                     continue
 
-    threads = [threading.Thread(target=add) for _ in range(4)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
+    run_threads(4, add)
     assert engine.get('n').values == (b'100',)
     assert engine.last_number() == last + 100
 
@@ -367,28 +364,14 @@ def test_p1_sqlite_keeps_acknowledged_writes(tmp_path):
 )
 def test_concurrent_clients_can_create_a_new_database(tmp_path, name, turns):
     """The processes of a node do this when they first start."""
-    failures = []
 
     def begin(url, start):
         start.wait()
-        try:
-            open_backend(url).close()
-        except errors.GeoError as error:
-            failures.append(error)
+        open_backend(url).close()
 
     for _ in range(turns):
-        start, url = (
-            threading.Barrier(6),
-            metadata_backends.url(name, tmp_path),
-        )
-        threads = [
-            threading.Thread(target=begin, args=(url, start)) for _ in range(6)
-        ]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-    assert not failures
+        url = metadata_backends.url(name, tmp_path)
+        run_threads(6, begin, url, threading.Barrier(6))
 
 
 def test_the_state_equals_separate_reads(engine):

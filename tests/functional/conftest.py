@@ -52,3 +52,9 @@ def opened():
     """Return a function that keeps a connection open until the test ends."""
     with contextlib.ExitStack() as stack:
         yield stack.enter_context
+
+
+@pytest.fixture
+def closing(opened):
+    """Return a function that closes an object when the test ends."""
+    return lambda each: opened(contextlib.closing(each))

@@ -22,10 +22,7 @@ from glance_geo.db import api
 from glance_geo.db.migration import metadef_files
 from tests.support.servers import metadata_backends
 
-
-@pytest.fixture(autouse=True)
-def in_glance_work_directory(glance_work_directory, monkeypatch):
-    monkeypatch.chdir(glance_work_directory)
+pytestmark = pytest.mark.usefixtures('in_glance_work_directory')
 
 
 def address(test, name):

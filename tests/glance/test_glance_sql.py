@@ -28,7 +28,10 @@ from glance_geo.db.sql import calls
 from tests.support.servers import cockroach, glance_database
 
 # ``test_contention`` calls each function in every run.
-pytestmark = pytest.mark.long
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.usefixtures('in_glance_work_directory'),
+]
 
 KINDS = (cockroach.NAME, 'postgresql', 'galera')
 
@@ -61,11 +64,6 @@ def keep_microseconds(url):
             )
             connection.exec_driver_sql(f'ALTER TABLE {name} {changes}')
     engine.dispose()
-
-
-@pytest.fixture(autouse=True)
-def in_glance_work_directory(glance_work_directory, monkeypatch):
-    monkeypatch.chdir(glance_work_directory)
 
 
 @pytest.fixture(autouse=True)

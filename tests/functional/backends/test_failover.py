@@ -5,7 +5,6 @@ The node that made the write dies with the database server. The surviving node
 has never seen the write, and cannot reach the peer that has received it.
 """
 
-import contextlib
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -20,12 +19,6 @@ from tests.support.servers.faulty_galera import url_of, wait_for_size
 pytestmark = [pytest.mark.faults, pytest.mark.real_servers]
 
 galera = pytest.fixture(mariadb.galera_cluster)
-
-
-@pytest.fixture
-def closing():
-    with contextlib.ExitStack() as stack:
-        yield lambda each: stack.enter_context(contextlib.closing(each))
 
 
 @pytest.fixture

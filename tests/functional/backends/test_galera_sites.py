@@ -7,8 +7,8 @@ import sys
 import pytest
 from geolab import mariadb
 
+from tests.support.harness.requirements import needs_root
 from tests.support.sites.labs import TOOLS, Client, LabError, serve, wait
-from tests.support.sites.studies import needs_root
 
 pytestmark = [pytest.mark.real_servers, pytest.mark.long]
 

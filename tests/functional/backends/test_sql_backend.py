@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """A site's metadata on real MariaDB, Galera and PostgreSQL servers."""
 
-import contextlib
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
@@ -32,12 +31,6 @@ galera = pytest.fixture(scope='module')(mariadb.galera_cluster)
 @pytest.fixture(params=['mariadb', 'postgresql'])
 def url(request):
     return metadata_backends.url(request.param, None)
-
-
-@pytest.fixture
-def closing():
-    with contextlib.ExitStack() as stack:
-        yield lambda each: stack.enter_context(contextlib.closing(each))
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from glance_geo.operations import backups
 from glance_geo.operations import metadata as record_moving
 from glance_geo.store.chunks import pack_backup
 from tests.support.image_data.backups import Paris
-from tests.support.image_data.chunks import IMAGE, OTHER, data_of
+from tests.support.image_data.chunks import IMAGE, OTHER, data_of, release
 from tests.support.image_data.packs import THIRD, flip, flip_data
 from tests.support.records.stored_records import digest_of
 
@@ -134,7 +134,7 @@ def test_p1_images_are_complete_despite_concurrent_activity(paris):
         if number % 2:
             image = f'{IMAGE[:-2]}{number:02}'
             paris.delete(image)
-            paris.store.release_obsolete(image, frozenset(), deleted=True)
+            release(paris.store, image)
     before, stop = dict(paris.expected), threading.Event()
 
     def repeat(work):
@@ -518,7 +518,7 @@ def test_a_lost_pack_is_pruned_once_the_retention_ends(paris):
     paris.store.collect()
     assert paris.save().pack_bytes > 1_500_000
     paris.delete(IMAGE)
-    paris.store.release_obsolete(IMAGE, frozenset(), deleted=True)
+    release(paris.store, IMAGE)
     paris.store.collect()
     result = paris.save()
     assert not result.damaged_images and result.deleted_images == 1

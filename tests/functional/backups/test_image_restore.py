@@ -19,7 +19,13 @@ from glance_geo.operations.adoption.verification import GeoStore
 from glance_geo.operations.image_restore import ImageRestorer
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support.image_data.backups import Paris
-from tests.support.image_data.chunks import IMAGE, OTHER, data_of, read_local
+from tests.support.image_data.chunks import (
+    IMAGE,
+    OTHER,
+    data_of,
+    read_local,
+    release,
+)
 from tests.support.image_data.packs import THIRD, flip_data
 from tests.support.records import signed_sites
 from tests.support.records.callers import ADMIN
@@ -49,7 +55,7 @@ def destroy(node, image=IMAGE):
     node.records.merge(
         deletion_markers.make_marker(node.records.get('image', image))
     )
-    node.store.release_obsolete(image, frozenset(), deleted=True)
+    release(node.store, image)
     node.store.collect()
 
 

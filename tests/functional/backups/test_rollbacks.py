@@ -7,6 +7,7 @@ the restore, and catches up before it accepts writes.
 
 import contextlib
 import copy
+import itertools
 import os
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
@@ -26,6 +27,7 @@ from tests.support.cloud.images import RequestFailed
 from tests.support.records.backend_images import image
 from tests.support.records.callers import ADMIN
 from tests.support.records.convergence import Wire
+from tests.support.records.sealing import snapshot
 from tests.support.servers import metadata_backends
 
 pytestmark = pytest.mark.faults
@@ -275,19 +277,17 @@ def announce(store):
 
 def sync_all(stores, *names, rounds=2):
     for _ in range(rounds):
-        for to in names or stores:
-            for source in names or stores:
-                if to != source:
-                    pull(stores[to], Wire(stores[to], stores[source]))
+        for to, source in itertools.permutations(names or stores, 2):
+            pull(stores[to], Wire(stores[to], stores[source]))
+
+
+def exchange_round(stores, one, other):
+    gc.exchange_round(stores[one], Wire(stores[one], stores[other]))
 
 
 def gossip(stores):
-    for one in stores:
-        for other in stores:
-            if one != other:
-                gc.exchange_round(
-                    stores[one], Wire(stores[one], stores[other])
-                )
+    for one, other in itertools.permutations(stores, 2):
+        exchange_round(stores, one, other)
 
 
 def roll_back(store, saved):
@@ -295,16 +295,6 @@ def roll_back(store, saved):
     undetectable.
     """
     vars(store.backend).update(copy.deepcopy(saved))
-
-
-def snapshot(store):
-    return copy.deepcopy(
-        {
-            name: value
-            for name, value in vars(store.backend).items()
-            if name != '_lock'
-        }
-    )
 
 
 def stored_fields(store):
@@ -375,9 +365,7 @@ def test_p4_incoming_gossip_reveals_a_rollback():
     gossip(stores)
     roll_back(stores['paris'], saved)
     first = stores['paris'].replication.incarnation
-    gc.exchange_round(
-        stores['rennes'], Wire(stores['rennes'], stores['paris'])
-    )
+    exchange_round(stores, 'rennes', 'paris')
     assert (
         stores['paris'].replication.stale_reason
         and stores['paris'].replication.incarnation != first
@@ -439,13 +427,9 @@ def test_p4_tombstone_gc_waits_for_a_rolled_back_site():
     gossip(stores)
     roll_back(stores['nantes'], saved)
     # Nantes learns of its rollback from rennes, and paris indirectly.
-    gc.exchange_round(
-        stores['nantes'], Wire(stores['nantes'], stores['rennes'])
-    )
-    gc.exchange_round(
-        stores['nantes'], Wire(stores['nantes'], stores['rennes'])
-    )
-    gc.exchange_round(stores['paris'], Wire(stores['paris'], stores['rennes']))
+    exchange_round(stores, 'nantes', 'rennes')
+    exchange_round(stores, 'nantes', 'rennes')
+    exchange_round(stores, 'paris', 'rennes')
     stats = gc.TombstoneStats()
     gc.collect_tombstones(stores['paris'], SITES, stats)
     assert stats.blocked_by == {'nantes': 1}

@@ -30,6 +30,7 @@ from glance_geo.db.records.record_store import RecordStore
 from glance_geo.db.sql import commits, plugin
 from glance_geo.db.sql.connection import PsycopgConnection
 from tests.support.harness import tiers
+from tests.support.harness.threads import run_threads
 from tests.support.servers import cockroach, glance_database
 from tests.support.servers.glance_database import (
     ADMIN,
@@ -171,22 +172,15 @@ def test_p1_a_late_commit_is_fenced_once_reported_as_aborted(database):
 
 
 def test_concurrent_first_connections_all_use_commit_markers():
+    def begin(url, start):
+        engine = sa.create_engine(url)
+        start.wait()
+        with engine.connect() as connection:
+            assert connection.connection.dbapi_connection.certain is True
+        engine.dispose()
+
     for _ in range(5):
-        url, start, made = cockroach.database(), threading.Barrier(6), []
-
-        def begin(url=url, start=start, made=made):
-            engine = sa.create_engine(url)
-            start.wait()
-            with engine.connect() as connection:
-                made.append(connection.connection.dbapi_connection.certain)
-            engine.dispose()
-
-        threads = [threading.Thread(target=begin) for _ in range(6)]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-        assert made == [True] * 6
+        run_threads(6, begin, cockroach.database(), threading.Barrier(6))
 
 
 def test_without_markers_a_lost_answer_is_503_and_never_repeated(

@@ -15,15 +15,12 @@ from glance_geo.disk import ownership, sqlite
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.upload import upload
 from tests.support.agents.membership import bootstrap
+from tests.support.harness.requirements import needs_root
 from tests.support.image_data.chunks import IMAGE
 from tests.support.sites.migrations import command
 
 USER = 12345
 GROUP = 23456
-as_root = pytest.mark.skipif(
-    os.geteuid() != 0,
-    reason='only root can give files away: run the tests as root',
-)
 
 #: Calls that create a file or directory. Only ``ownership`` may use them.
 CREATING_CALLS = {
@@ -125,7 +122,7 @@ def node(tmp_path):
     return Node(tmp_path)
 
 
-@as_root
+@needs_root
 def test_created_files_belong_to_the_directory_owner(node, tmp_path, rng):
     definitions = tmp_path / 'metadefs'
     definitions.mkdir()
@@ -150,7 +147,7 @@ def test_created_files_belong_to_the_directory_owner(node, tmp_path, rng):
     assert list(node.data.rglob('index.db.*'))
 
 
-@as_root
+@needs_root
 def test_a_bootstrap_by_root_preserves_ownership(make_cloud, node):
     paris, nantes = make_cloud('paris', 'nantes')
     nantes.stop()
@@ -162,7 +159,7 @@ def test_a_bootstrap_by_root_preserves_ownership(make_cloud, node):
     assert node.not_theirs() == []
 
 
-@as_root
+@needs_root
 def test_keys_that_root_renews_are_readable_to_the_group(tmp_path):
     keys = tmp_path / 'etc'
     keys.mkdir()
@@ -192,7 +189,7 @@ def test_keys_that_root_renews_are_readable_to_the_group(tmp_path):
     } == {(GROUP, 0o040)}
 
 
-@as_root
+@needs_root
 def test_a_database_that_is_open_is_not_touched(node):
     """Closing a file releases all locks that this process holds on it."""
     path = node.data / 'a.db'

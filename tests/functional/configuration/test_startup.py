@@ -23,11 +23,10 @@ from tests.model.disks import unmounted
 from tests.support.cloud.images import RequestFailed
 from tests.support.golden import samples
 from tests.support.harness import preloaded
+from tests.support.harness.requirements import needs_root
 from tests.support.image_data.disks import SmallDisks
 from tests.support.servers import servers
 from tests.support.sites.configured_site import ConfiguredSite
-
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason='needs root')
 
 API = 'glance.wsgi.api:application'
 GUNICORN = ['-w', '1', '-b', '127.0.0.1:0', API]

@@ -12,7 +12,7 @@ import time
 import pytest
 
 from tests import ROOT
-from tests.support.sites.labs import Client, Lab
+from tests.support.sites.labs import Client, serve
 
 PYTHON = ROOT / '.tox/nova/bin/python'
 OUTAGE_SECONDS = 8
@@ -27,10 +27,9 @@ pytestmark = [
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    deployment = Lab(tmp_path_factory.mktemp('nova') / 'lab')
-    deployment.up(('paris', 'rennes'))
-    yield deployment
-    deployment.down()
+    yield from serve(
+        tmp_path_factory.mktemp('lab'), ('paris', 'rennes'), workers=2
+    )
 
 
 @pytest.fixture

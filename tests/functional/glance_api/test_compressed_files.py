@@ -8,7 +8,7 @@ import pytest
 import zstandard
 
 from tests.support.image_data.disk_images import text_of
-from tests.support.sites.labs import Client, Lab
+from tests.support.sites.labs import Client, serve
 
 pytestmark = pytest.mark.real_servers
 
@@ -20,17 +20,14 @@ NEW = OLD[:1000] + text_of(5000, seed=2) + OLD[1000:]
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    deployment = Lab(tmp_path_factory.mktemp('compressed') / 'lab')
-    deployment.workers = 1
-    deployment.up(
+    yield from serve(
+        tmp_path_factory.mktemp('lab'),
         ['paris'],
         extra=[
             '[image_import_opts]',
             'image_import_plugins = [image_decompression]',
         ],
     )
-    yield deployment
-    deployment.down()
 
 
 def add_both(lab, project, compress, is_import):

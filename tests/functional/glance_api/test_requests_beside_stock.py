@@ -23,7 +23,10 @@ from webob.exc import HTTPException
 
 from tests.support.sites.glance_tests import OnGeo
 
-pytestmark = pytest.mark.real_servers
+pytestmark = [
+    pytest.mark.real_servers,
+    pytest.mark.usefixtures('in_glance_work_directory'),
+]
 
 IDS = [f'00000000-0000-4000-8000-{number:012d}' for number in range(4)]
 STRANGE = (
@@ -744,11 +747,6 @@ def answers(kind, script):
         result.errors or result.failures
     )[0][1]
     return case.answers
-
-
-@pytest.fixture(autouse=True)
-def in_glance_work_directory(glance_work_directory, monkeypatch):
-    monkeypatch.chdir(glance_work_directory)
 
 
 def is_invalid_key(request):

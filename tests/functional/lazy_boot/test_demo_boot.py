@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from geolab import guest, processes
 
+from tests.support.harness.requirements import needs_root
 from tests.support.sites.labs import TOOLS
-from tests.support.sites.studies import needs_root
 
 pytestmark = [
     pytest.mark.real_servers,

@@ -2,24 +2,16 @@
 """The first lazy boot of an image publishes a profile for later boots."""
 
 import os
-import shutil
 
 import pytest
 from geolab import compute, processes
 
 from glance_geo_boot.glance import PROFILE
 from glance_geo_boot.profile import Profile
+from tests.support.harness.requirements import needs_fuse
 from tests.support.sites.labs import Client, serve, wait
 
-pytestmark = [
-    pytest.mark.real_servers,
-    pytest.mark.skipif(
-        os.geteuid() != 0
-        or not os.path.exists('/dev/fuse')
-        or not all(map(shutil.which, ('fusermount3', 'qemu-storage-daemon'))),
-        reason='needs root, /dev/fuse, fuse3 and qemu-system-common',
-    ),
-]
+pytestmark = [pytest.mark.real_servers, needs_fuse('qemu-storage-daemon')]
 MIB = 1024 * 1024
 BOOT = [(12 * MIB, 2 * MIB), (6 * MIB, MIB)]
 

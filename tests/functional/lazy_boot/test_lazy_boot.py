@@ -7,7 +7,6 @@ A gate refuses the final download, so a base stays lazy until ``finish``.
 import contextlib
 import json
 import os
-import shutil
 import signal
 import socket
 import subprocess
@@ -21,19 +20,12 @@ from geolab import compute, processes
 
 from glance_geo_boot import eligibility, mounts, profile
 from glance_geo_boot.glance import PROFILE, Glance, Image
+from tests.support.harness.requirements import needs_fuse
 from tests.support.image_data.disk_images import text_of
 from tests.support.servers.gate import Gate
 from tests.support.sites.labs import Client, serve, wait
 
-pytestmark = [
-    pytest.mark.real_servers,
-    pytest.mark.skipif(
-        os.geteuid() != 0
-        or not os.path.exists('/dev/fuse')
-        or not all(map(shutil.which, ('fusermount3', 'qemu-storage-daemon'))),
-        reason='needs root, /dev/fuse, fuse3 and qemu-system-common',
-    ),
-]
+pytestmark = [pytest.mark.real_servers, needs_fuse('qemu-storage-daemon')]
 MIB = 1024 * 1024
 FAR = 7 * MIB  # Beyond what the setup of a lazy base reads.
 NOBODY = ('setpriv', '--reuid=65534', '--regid=65534', '--clear-groups')

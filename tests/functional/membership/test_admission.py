@@ -13,17 +13,11 @@ from hypothesis import strategies as st
 
 from glance_geo.core import errors
 from glance_geo.core.records import codec
-from glance_geo.core.records.record import (
-    REMOVED,
-    REVOKED,
-    Record,
-    Sibling,
-    write,
-)
+from glance_geo.core.records.record import REMOVED, REVOKED, Record, write
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.replication.cluster import membership, trust
 from glance_geo.replication.rpc import framing, messages
-from tests.support.agents.membership import bootstrap, readmit
+from tests.support.agents.membership import bootstrap, readmit, site_record
 from tests.support.attacks.members import PULL_SECONDS, inject_records
 from tests.support.attacks.ordinary import IMAGE
 
@@ -214,21 +208,6 @@ def test_p7_a_site_that_no_member_lists_is_rejected(cloud):
 
 
 NAMES = st.sampled_from('abcdefg')
-
-
-def site_record(name, peers, retired=False):
-    fields = {'site': {'role': 'core', 'peers': sorted(peers)}}
-    if retired:
-        fields['retired'] = {'by': 'a'}
-    return Record(
-        'site',
-        name,
-        context={'x.1': 1},
-        fields={
-            field: {('x.1', 1): Sibling(1, data)}
-            for field, data in fields.items()
-        },
-    )
 
 
 @given(

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from tests.support.sites.labs import Lab, command, geo_json, wait
+from tests.support.sites.labs import command, geo_json, serve, wait
 
 pytestmark = pytest.mark.real_servers
 
@@ -14,11 +14,7 @@ SITES = ('paris', 'rennes')
 
 @pytest.fixture
 def quiet(tmp_path):
-    deployment = Lab(tmp_path / 'lab')
-    deployment.workers = 1
-    deployment.up(SITES, cores=SITES, apis=[])
-    yield deployment
-    deployment.down()
+    yield from serve(tmp_path / 'lab', SITES, cores=SITES, apis=[])
 
 
 def states(lab, site):

@@ -19,10 +19,10 @@ from tests.support.image_data import disks
 from tests.support.image_data.chunks import data_of, get, put
 from tests.support.sites.labs import (
     Client,
-    Lab,
     collect,
     empty_trash,
     figures,
+    serve,
     wait,
 )
 
@@ -34,10 +34,7 @@ disk = disks.disk  # a fixture
 
 @pytest.fixture(scope='module')
 def lab(tmp_path_factory):
-    instance = Lab(tmp_path_factory.mktemp('kill') / 'lab')
-    instance.up(SITES)
-    yield instance
-    instance.down()
+    yield from serve(tmp_path_factory.mktemp('lab'), SITES, workers=2)
 
 
 class Job(threading.Thread):

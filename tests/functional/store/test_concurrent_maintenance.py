@@ -11,7 +11,7 @@ import pytest
 
 from glance_geo.store.chunks import check, compact, consistency, gc, packs
 from tests.support.image_data.backups import Paris
-from tests.support.image_data.chunks import IMAGE, OTHER, data_of
+from tests.support.image_data.chunks import IMAGE, OTHER, data_of, release
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def test_p1_a_pack_that_is_being_removed_is_not_lost(
     """A pack's file is deleted before its index row."""
     paris.create(OTHER, data_of(1_200_000, 2, holes=False))
     paris.delete(OTHER)
-    paris.store.release_obsolete(OTHER, frozenset(), deleted=True)
+    release(paris.store, OTHER)
     with monkeypatch.context() as patch:
         patch.setattr(remover, 'unregister_packs', lambda *_: None)
         paris.store.collect()
@@ -86,7 +86,7 @@ def test_p2_a_check_finds_no_damage_in_a_changing_store(
 
     def delete():
         paris.delete(image)
-        store.release_obsolete(image, frozenset(), deleted=True)
+        release(store, image)
         store.collect()
 
     work = {

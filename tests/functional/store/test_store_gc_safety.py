@@ -27,7 +27,14 @@ from glance_geo.store.chunks import (
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.view import LocalChunkView
 from tests.support.image_data import chunks, disks
-from tests.support.image_data.chunks import IMAGE, OTHER, data_of, get, put
+from tests.support.image_data.chunks import (
+    IMAGE,
+    OTHER,
+    data_of,
+    get,
+    put,
+    release,
+)
 from tests.support.image_data.packs import (
     THIRD,
     copied,
@@ -73,7 +80,7 @@ def test_p8_deleting_an_identical_image_during_gc_mark_is_safe(
             if deletion == 'drop':
                 store.refs.drop(IMAGE, stored.manifest, '0' * 16)
             else:
-                store.release_obsolete(IMAGE, frozenset(), deleted=True)
+                release(store, IMAGE)
         return mark(*arguments)
 
     monkeypatch.setattr(sweep, 'mark', delete_then)
@@ -141,7 +148,7 @@ def test_p8_gc_keeps_the_chunks_of_a_damaged_manifest(store, part, damage):
     data = data_of(1_500_000, holes=False)
     stored = put(store, data)
     put(store, data_of(900_000, 2, False), OTHER)
-    store.release_obsolete(OTHER, frozenset(), deleted=True)
+    release(store, OTHER)
     view = store.view([IMAGE], stored.manifest)
     names = names_of(view)
     name = (
@@ -166,7 +173,7 @@ def test_p8_gc_keeps_the_chunks_of_a_damaged_manifest(store, part, damage):
     assert set(view.locate(names)) == set(names) - {name}
     assert IMAGE in {p.subject for p in check.check(store)}
     # Garbage collection resumes once the image is fetched again or deleted.
-    store.release_obsolete(IMAGE, frozenset(), deleted=True)
+    release(store, IMAGE)
     store.collect()
     assert store.index.totals()[0] == 0 and not store.pack_files()
 
@@ -192,7 +199,7 @@ def test_p8_a_partial_replica_does_not_block_gc(store, tmp_path):
     replica = put(other, data_of(900_000, 4, False))
     store.add_replica(THIRD, replica.manifest, '')
     put(store, data_of(300_000), IMAGE)
-    store.release_obsolete(IMAGE, frozenset(), deleted=True)
+    release(store, IMAGE)
     stats = store.collect()
     assert stats.chunks and not stats.blocked
     other.close()
@@ -304,7 +311,7 @@ def test_p1_a_lost_reference_is_found_in_its_pack(store):
     store.collect()
     store.compact()
     assert get(store, stored) == data
-    store.release_obsolete(IMAGE, frozenset(), deleted=True)
+    release(store, IMAGE)
     store.collect()
     assert not store.pack_files() and not store.refs.all()
 

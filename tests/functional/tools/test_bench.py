@@ -6,7 +6,6 @@ including those with ``--quick``.
 """
 
 import json
-import os
 import shutil
 import subprocess
 import sys
@@ -16,6 +15,7 @@ import pytest
 from benchlib import samples, trials
 
 from tests import ROOT
+from tests.support.harness.requirements import needs_root
 
 pytestmark = pytest.mark.real_servers
 
@@ -128,7 +128,7 @@ def test_bench_store_quick(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.root
-@pytest.mark.skipif(os.geteuid() != 0, reason='network namespaces need root')
+@needs_root
 @pytest.mark.skipif(
     not all(map(shutil.which, ('qemu-img', 'curl', 'rsync', 'mariadbd'))),
     reason='needs qemu-img, curl, rsync and MariaDB',
@@ -174,7 +174,7 @@ def test_bench_placement_quick(tmp_path):
 
 @pytest.mark.long
 @pytest.mark.root
-@pytest.mark.skipif(os.geteuid() != 0, reason='network namespaces need root')
+@needs_root
 @pytest.mark.skipif(not shutil.which('qemu-img'), reason='needs qemu-img')
 @pytest.mark.skipif(not shutil.which('curl'), reason='needs curl')
 def test_bench_formats_quick():

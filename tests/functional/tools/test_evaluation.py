@@ -15,9 +15,10 @@ from studylib.evaluation import rally, report
 from studylib.evaluation.results import Results
 
 from tests.support.harness import tiers
+from tests.support.harness.requirements import needs_root
 from tests.support.servers import browsers
 from tests.support.sites.labs import TOOLS, wait
-from tests.support.sites.studies import command, needs_root, study
+from tests.support.sites.studies import command, study
 
 pytestmark = pytest.mark.real_servers
 

@@ -6,8 +6,9 @@ import shutil
 import pytest
 from studylib.history import events, nemeses
 
+from tests.support.harness.requirements import needs_root
 from tests.support.records import history_faults
-from tests.support.sites.studies import needs_root, study
+from tests.support.sites.studies import study
 
 pytestmark = pytest.mark.faults
 

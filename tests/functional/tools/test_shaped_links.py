@@ -10,13 +10,12 @@ import pytest
 from geolab import planning, processes
 from geolab.links_wan import WanLinks
 
+from tests.support.harness.requirements import needs_root
 from tests.support.sites.labs import wait
 
 pytestmark = [
     pytest.mark.root,
-    pytest.mark.skipif(
-        os.geteuid() != 0, reason='network namespaces need root'
-    ),
+    needs_root,
     pytest.mark.skipif(
         not os.path.exists('/dev/net/tun'), reason='needs TUN devices'
     ),

@@ -13,15 +13,14 @@ import time
 
 import pytest
 
+from tests.support.harness.requirements import needs_root
 from tests.support.sites.labs import Client, Lab, command, wait
 
 pytestmark = [
     pytest.mark.real_servers,
     pytest.mark.long,
     pytest.mark.root,
-    pytest.mark.skipif(
-        os.geteuid() != 0, reason='network namespaces need root'
-    ),
+    needs_root,
     pytest.mark.skipif(not shutil.which('ip'), reason='needs iproute2'),
     pytest.mark.skipif(
         not os.path.exists('/dev/net/tun'), reason='needs TUN devices'

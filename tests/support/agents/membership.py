@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Procedures with which operators add sites to a cloud."""
 
+from glance_geo.core.records.record import Record, Sibling
 from glance_geo.core.roles import Role
 
 
@@ -37,3 +38,19 @@ def add_site(cloud, core, site, role=Role.EDGE):
 def reachable(node):
     """Return the names of the sites that a node's agent reaches."""
     return {peer.site for peer in node.status().peers if peer.reachable}
+
+
+def site_record(name, peers, retired=False):
+    """Return the site record that a site publishes."""
+    fields = {'site': {'role': 'core', 'peers': sorted(peers)}}
+    if retired:
+        fields['retired'] = {'by': name}
+    return Record(
+        'site',
+        name,
+        context={'x.1': 1},
+        fields={
+            field: {('x.1', 1): Sibling(1, data)}
+            for field, data in fields.items()
+        },
+    )

@@ -54,3 +54,8 @@ def read_local(node, image):
     (manifest,) = read_image_info(node.records.get('image', image)).manifests
     pieces, _ = ImageReader(node.store, image, manifest, NoSource()).read()
     return b''.join(pieces)
+
+
+def release(store, image):
+    """Release the data of a deleted image, as the agent does."""
+    return store.release_obsolete(image, frozenset(), deleted=True)

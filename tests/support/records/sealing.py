@@ -2,12 +2,14 @@
 """In-memory sites whose incarnations end and are sealed."""
 
 import copy
+import itertools
 
 from glance_geo.core.records import vectors
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.sync import gc
+from tests.support.records import convergence
 from tests.support.records.sync import Peer, pull
 
 SITES = ('paris', 'rennes', 'nantes', 'lyon')
@@ -45,11 +47,9 @@ def pull_unless_retired(stores, to, source):
 
 def sync_stores(stores, rounds=2):
     for _ in range(rounds):
-        for to in stores:
-            for source in stores:
-                if to != source:
-                    pull_unless_retired(stores, to, source)
-                    gossip(stores, to, source)
+        for to, source in itertools.permutations(stores, 2):
+            pull_unless_retired(stores, to, source)
+            gossip(stores, to, source)
 
 
 def gossip(stores, to, source):
@@ -64,13 +64,7 @@ def leak(stores, to, source, key):
 
 
 def snapshot(store):
-    return copy.deepcopy(
-        {
-            name: value
-            for name, value in vars(store.backend).items()
-            if name != '_lock'
-        }
-    )
+    return convergence.snapshot(store.backend)
 
 
 def restore_snapshot(stores, site, backup):
@@ -83,11 +77,8 @@ def pending_transfers(stores):
     """Return the records that pulls between sites would still transfer."""
     return [
         (source, to, record.key)
-        for to in stores
-        for source in stores
-        if to != source
-        and not retires(stores[to], source)
-        and not retires(stores[source], to)
+        for to, source in itertools.permutations(stores, 2)
+        if not retires(stores[to], source) and not retires(stores[source], to)
         for record in stores[source].replication.newer(
             stores[to].replication.vector()
         )

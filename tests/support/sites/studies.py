@@ -2,15 +2,10 @@
 """Run ``tools/study`` as a subprocess."""
 
 import json
-import os
 import subprocess
 import sys
 
-import pytest
-
 from tests.support.sites.labs import TOOLS
-
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason='links need root')
 
 
 def command(*arguments):

@@ -19,6 +19,11 @@ from tests.support.records.stock_comparison import PHASES, TIMES, clear
 
 stock = stock_comparison.stock  # a fixture
 
+SUPPRESSED = [
+    HealthCheck.too_slow,
+    HealthCheck.data_too_large,
+    HealthCheck.function_scoped_fixture,
+]
 NAMES = (None, '', 'a', 'b', 'ab', 'a,b', 'a:b', '"q"', 'ä', 'x\0y', '5', '10')
 TAGS = ('red', 'r', 'e')
 SIZES = (None, 0, 5, 10, 2**40, 2**63 - 1)
@@ -445,15 +450,7 @@ def sample(**values):
 @given(
     st.lists(images, max_size=8), st.lists(queries, min_size=3, max_size=12)
 )
-@settings(
-    max_examples=25,
-    phases=PHASES,
-    suppress_health_check=[
-        HealthCheck.too_slow,
-        HealthCheck.data_too_large,
-        HealthCheck.function_scoped_fixture,
-    ],
-)
+@settings(max_examples=25, phases=PHASES, suppress_health_check=SUPPRESSED)
 def test_image_lists_match_stock_glance(stock, wanted, requests):
     compare(stock, wanted, requests)
 
@@ -462,14 +459,6 @@ def test_image_lists_match_stock_glance(stock, wanted, requests):
 @given(
     st.lists(images, max_size=12), st.lists(queries, min_size=10, max_size=30)
 )
-@settings(
-    max_examples=1500,
-    phases=PHASES,
-    suppress_health_check=[
-        HealthCheck.too_slow,
-        HealthCheck.data_too_large,
-        HealthCheck.function_scoped_fixture,
-    ],
-)
+@settings(max_examples=1500, phases=PHASES, suppress_health_check=SUPPRESSED)
 def test_many_image_lists_match_stock_glance(stock, wanted, requests):
     compare(stock, wanted, requests)

@@ -45,15 +45,23 @@ task_filters = st.one_of(
     st.tuples(st.just('nosuch'), st.just('x')),
     st.tuples(st.just('deleted'), st.booleans()),
 )
-task_queries = st.fixed_dictionaries(
-    {
-        'filters': st.lists(task_filters, max_size=3),
-        'marker': st.sampled_from((None, None, 0, 1, 2, 'nosuch')),
-        'limit': st.sampled_from((None, 1, 2)),
-        'sort_key': st.sampled_from(('created_at', 'status', 'id', 'nosuch')),
-        'sort_dir': st.sampled_from(('asc', 'desc')),
-    }
-)
+
+
+def queries(filters, *sort_keys):
+    return st.fixed_dictionaries(
+        {
+            'filters': st.lists(filters, max_size=3),
+            'marker': st.sampled_from((None, None, 0, 1, 2, 'nosuch')),
+            'limit': st.sampled_from((None, 1, 2)),
+            'sort_key': st.sampled_from(
+                ('created_at', 'id', 'nosuch', *sort_keys)
+            ),
+            'sort_dir': st.sampled_from(('asc', 'desc')),
+        }
+    )
+
+
+task_queries = queries(task_filters, 'status')
 
 namespaces = st.fixed_dictionaries(
     {
@@ -71,17 +79,7 @@ namespace_filters = st.one_of(
         st.just('resource_types'), st.sampled_from(('A', 'A,B', '', 'x', ','))
     ),
 )
-namespace_queries = st.fixed_dictionaries(
-    {
-        'filters': st.lists(namespace_filters, max_size=3),
-        'marker': st.sampled_from((None, None, 0, 1, 2, 'nosuch')),
-        'limit': st.sampled_from((None, 1, 2)),
-        'sort_key': st.sampled_from(
-            ('created_at', 'namespace', 'id', 'owner', 'nosuch')
-        ),
-        'sort_dir': st.sampled_from(('asc', 'desc')),
-    }
-)
+namespace_queries = queries(namespace_filters, 'namespace', 'owner')
 contexts = st.sampled_from((ADMIN, *(caller(owner) for owner in OWNERS)))
 
 

@@ -6,26 +6,10 @@ and keeps the lists short in a large full mesh.
 from hypothesis import given
 from hypothesis import strategies as st
 
-from glance_geo.core.records.record import Record, Sibling
 from glance_geo.replication.cluster import trust
+from tests.support.agents.membership import site_record
 
 SITES = [f's{number:02}' for number in range(24)]
-
-
-def record(name, peers, retired=False):
-    """Return the site record that a site publishes."""
-    fields = {'site': {'role': 'core', 'peers': sorted(peers)}}
-    if retired:
-        fields['retired'] = {'by': name}
-    return Record(
-        'site',
-        name,
-        context={'x.1': 1},
-        fields={
-            field: {('x.1', 1): Sibling(1, data)}
-            for field, data in fields.items()
-        },
-    )
 
 
 def announce(peers, records, order):
@@ -33,7 +17,7 @@ def announce(peers, records, order):
     for site in order:
         named = trust.peers_to_list(site, peers[site], records.values())
         assert {*named} <= {*peers[site]}
-        records[site] = record(site, named)
+        records[site] = site_record(site, named)
 
 
 def admitted_sites(peers, records):
@@ -57,7 +41,7 @@ def test_p7_short_peer_lists_admit_the_same_sites(peers, gone, random):
     together with sites that list all their peers.
     """
     full_records = {
-        site: record(site, site_peers, site in gone)
+        site: site_record(site, site_peers, site in gone)
         for site, site_peers in peers.items()
     }
     expected = admitted_sites(peers, full_records)
@@ -85,7 +69,7 @@ def test_p7_a_site_with_many_peers_lists_few():
     peers = {
         site: [other for other in sites if other != site] for site in sites
     }
-    records = {site: record(site, entry) for site, entry in peers.items()}
+    records = {site: site_record(site, entry) for site, entry in peers.items()}
     announce(peers, records, sites)
     assert (
         max(len({*trust.vouched_sites(entry)}) for entry in records.values())
@@ -94,5 +78,5 @@ def test_p7_a_site_with_many_peers_lists_few():
     assert len(trust.trusted_sites('new', ['s007'], records.values())) == 61
     # This also holds if many sites retire at once, before any list is updated.
     for site in sites[::3]:
-        records[site] = record(site, (), True)
+        records[site] = site_record(site, (), True)
     assert len(trust.trusted_sites('new', ['s007'], records.values())) == 61

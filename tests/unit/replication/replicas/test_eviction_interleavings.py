@@ -89,9 +89,10 @@ class Store(LocalChunks):
 class Node:
     """A site with its evictor and store."""
 
-    def __init__(self, site, log, world):
+    def __init__(self, site, log, store, world):
         self.site = site
-        self.store = Store()
+        self.log = log
+        self.store = store
         self.world = world
         self.responses = []
         runtime = InlineRuntime()
@@ -110,6 +111,10 @@ class Node:
             if node is not self
         ]
 
+    def before_request(self):
+        if not self.responses:
+            step()
+
     def evict(self):
         copy = EvictionCandidate(EvictionKind.CACHED, IMAGE, MANIFEST)
         try:
@@ -126,8 +131,7 @@ class Link:
         self._near, self._far = near, far
 
     def call(self, route, request):
-        if not self._near.responses:
-            step()
+        self._near.before_request()
         response = self._far.leases.grant(request)
         self._near.responses.append(response.results[0] is True)
         step()  # the response is in flight
@@ -141,7 +145,7 @@ class World:
         self._least = least
         self.nodes = {}
         for site in having:
-            self.nodes[site] = Node(site, log, self)
+            self.nodes[site] = Node(site, log, Store(), self)
 
     @property
     def copies(self):

@@ -21,12 +21,11 @@ from glance_geo.core.replicas.eviction import EvictionCandidate, EvictionKind
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import leases
-from glance_geo.replication.replicas.eviction import Evictor
 from tests.support.harness.interleaving import CachedRecords, every_order, step
 from tests.unit.replication.replicas.test_eviction_interleavings import (
     IMAGE,
     MANIFEST,
-    InlineRuntime,
+    Node,
 )
 
 SITES = ('paris', 'rennes', 'nantes')
@@ -95,30 +94,11 @@ class Records:
         return getattr(self._logs[self.current], name)
 
 
-class Node:
+class ShardNode(Node):
     """A site and the operations that it can run."""
 
-    def __init__(self, site, record_stores, chunks, world):
-        self.site = site
-        self.log = Records(record_stores)
-        self.store = Store(chunks)
-        self.world = world
-        self.responses = []
-        runtime = InlineRuntime()
-        self.leases = leases.LeaseManager(runtime, site, self.log, self.store)
-        self.evictor = Evictor(
-            runtime, site, self.log, self.store, self.leases, self, self
-        )
-
-    def report_evicted(self, image):
-        pass
-
-    def lease_grantors(self, image, manifest):
-        return [
-            Link(self, node)
-            for node in self.world.nodes.values()
-            if node is not self
-        ]
+    def before_request(self):
+        step()
 
     def free(self):
         """Trim the image to the site's shard and garbage-collect the rest."""
@@ -151,21 +131,6 @@ class Node:
             )
 
 
-class Link:
-    """The RPC connection from one site to another."""
-
-    def __init__(self, near, far):
-        self.site = far.site
-        self._near, self._far = near, far
-
-    def call(self, route, request):
-        step()
-        response = self._far.leases.grant(request)
-        self._near.responses.append(response.results[0] is True)
-        step()  # the response is in flight
-        return response
-
-
 class World:
     """The sites, and the minimum replica count of each chunk."""
 
@@ -174,7 +139,9 @@ class World:
         self.image_info = read_image_info(record_stores[0].get('image', IMAGE))
         self.nodes = {}
         for site, chunks in chunks_by_site.items():
-            self.nodes[site] = Node(site, record_stores, chunks, self)
+            self.nodes[site] = ShardNode(
+                site, Records(record_stores), Store(chunks), self
+            )
 
     def check(self):
         for chunk in CHUNKS:

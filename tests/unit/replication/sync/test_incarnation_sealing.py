@@ -3,6 +3,8 @@
 surviving writes have arrived, and never while a site writes under it.
 """
 
+import itertools
+
 import pytest
 from geolab import uploads
 
@@ -18,6 +20,7 @@ from glance_geo.core.records.record import (
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.sync import bootstrap, gc
 from glance_geo.replication.sync.pull import pull as pull_records
+from tests.support.harness import seeds
 from tests.support.records.sealing import (
     SITES,
     check_sealed,
@@ -35,21 +38,29 @@ from tests.support.records.sealing import (
 from tests.support.records.sync import Peer
 
 
-def gap(stores, id='i'):
-    """Give rennes one write of paris by anti-entropy, then roll paris back."""
-    backup = snapshot(stores['paris'])
-    write(stores['paris'], 'lost')
-    write(stores['paris'], id)
-    old = stores['paris'].replication.incarnation
-    leak(stores, 'rennes', 'paris', f'image/{id}')
+def restore_paris(stores, backup):
+    """Restore a backup of paris, which then begins a new incarnation."""
     restore_snapshot(stores, 'paris', backup)
     stores['paris'].rollbacks.renew_incarnation()
+
+
+def gap(stores, *ids):
+    """Give rennes some writes of paris by anti-entropy, but not the write
+    before them, then roll paris back. Return the ended incarnation.
+    """
+    backup = snapshot(stores['paris'])
+    write(stores['paris'], 'lost')
+    for id in ids:
+        write(stores['paris'], id)
+        leak(stores, 'rennes', 'paris', f'image/{id}')
+    old = stores['paris'].replication.incarnation
+    restore_paris(stores, backup)
     return old
 
 
 def test_p4_nothing_is_sealed_during_a_partition():
     stores = sites(*SITES[:3])
-    old = gap(stores)
+    old = gap(stores, 'i')
     near = {site: stores[site] for site in ('paris', 'rennes')}
     sync_stores(near, rounds=5)
     assert not is_sealed(stores['paris'], old)
@@ -61,14 +72,12 @@ def test_p4_nothing_is_sealed_during_a_partition():
 
 def test_p4_tombstone_gc_does_not_wait_for_sealed_incarnations():
     stores = sites(*SITES[:3])
-    gap(stores)
+    gap(stores, 'i')
     sync_stores(stores, rounds=4)
     uploads.delete(stores['nantes'], 'i')
     sync_stores(stores)
-    for to in stores:
-        for source in stores:
-            if to != source:
-                gossip(stores, to, source)
+    for to, source in itertools.permutations(stores, 2):
+        gossip(stores, to, source)
     stats = gc.TombstoneStats()
     gc.collect_tombstones(stores['nantes'], list(stores), stats)
     assert (stats.waiting, stats.collected) == (0, 1)
@@ -77,14 +86,7 @@ def test_p4_tombstone_gc_does_not_wait_for_sealed_incarnations():
 def test_p4_unreadable_record_prevents_sealing():
     """The record is not lost: it may still be repaired or arrive later."""
     stores = sites(*SITES[:3])
-    backup = snapshot(stores['paris'])
-    for id in ('lost', 'i', 'j'):
-        write(stores['paris'], id)
-    old = stores['paris'].replication.incarnation
-    for id in ('i', 'j'):
-        leak(stores, 'rennes', 'paris', f'image/{id}')
-    restore_snapshot(stores, 'paris', backup)
-    stores['paris'].rollbacks.renew_incarnation()
+    old = gap(stores, 'i', 'j')
     dot = (old, stores['rennes'].seen_at('image/i')[old])
 
     def damage(frames):
@@ -115,7 +117,7 @@ def test_p4_site_renews_its_incarnation_if_it_was_sealed():
     write(stores['paris'], 'before')
     sync_stores(stores)
     backup = snapshot(stores['paris'])
-    old = gap(stores)
+    old = gap(stores, 'i')
     sync_stores(stores, rounds=4)
     assert is_sealed(stores['rennes'], old)
     restore_snapshot(stores, 'paris', backup)
@@ -179,7 +181,7 @@ def test_p4_retirement_during_a_pull_does_not_seal_early():
 
 def test_p4_peer_cannot_seal_our_own_incarnation():
     stores = sites(*SITES[:3])
-    old = gap(stores)
+    old = gap(stores, 'i')
     paris, rennes = stores['paris'], stores['rennes']
     sync_stores({'paris': paris, 'rennes': rennes})
     rennes.replication.advance({old: vectors.SEALED})
@@ -207,8 +209,7 @@ def test_p4_sealed_writes_only_at_a_retired_site_are_exported():
     leak(stores, 'rennes', 'paris', 'image/b')
     leak(stores, 'nantes', 'paris', 'image/a')
     old = stores['paris'].replication.incarnation
-    restore_snapshot(stores, 'paris', backup)
-    stores['paris'].rollbacks.renew_incarnation()
+    restore_paris(stores, backup)
     retirement.retire(stores['paris'], 'nantes', 'paris', force=True)
     pull_unless_retired(stores, 'rennes', 'paris')
     sync_stores(stores, rounds=3)
@@ -243,3 +244,38 @@ def test_sealed_vectors_join_and_compare_normally():
     assert includes(closed, {'a.1': 9})
     assert vectors.without_seals(closed) == {'a.1': 3}
     assert validation.parse_vector(closed) == closed
+
+
+@pytest.mark.parametrize('ends', ('restored', 'retired'))
+def test_p4_a_sealed_incarnation_is_fully_replicated(rng, ends):
+    """Random histories: the writes of paris reach the other sites partially,
+    paris is restored or retired, and pulls and gossip continue in any order.
+    """
+    for _ in range(seeds.examples(12, 30)):
+        stores = sites(
+            *SITES[: rng.randint(2 if ends == 'restored' else 3, 4)]
+        )
+        paris, others = stores['paris'], list(stores)[1:]
+        backup = snapshot(paris)
+        for number in range(rng.randint(1, 6)):
+            write(paris, f'i{rng.randint(0, 3)}', f'{number}')
+            for key in {record.key for record in paris.list('image')}:
+                if rng.random() < 0.4:
+                    leak(stores, rng.choice(others), 'paris', key)
+        old = paris.replication.incarnation
+        if ends == 'restored':
+            restore_paris(stores, backup)
+        else:
+            retirement.retire(stores['rennes'], 'paris', 'rennes', force=True)
+        for _ in range(rng.randint(0, 40)):
+            to, source = rng.sample(list(stores), 2)
+            rng.choice((pull_unless_retired, pull_unless_retired, gossip))(
+                stores, to, source
+            )
+            check_sealed(stores)
+        for _ in range(2):
+            for to, source in itertools.permutations(stores, 2):
+                gossip(stores, to, source)
+            sync_stores(stores, rounds=3)
+            check_sealed(stores)
+        assert not pending_transfers(stores), (old, pending_transfers(stores))

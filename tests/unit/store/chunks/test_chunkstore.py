@@ -18,7 +18,14 @@ from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.view import LocalChunkView
 from glance_geo.store.upload import upload
 from tests.support.image_data import chunks
-from tests.support.image_data.chunks import IMAGE, OTHER, data_of, get, put
+from tests.support.image_data.chunks import (
+    IMAGE,
+    OTHER,
+    data_of,
+    get,
+    put,
+    release,
+)
 
 store = chunks.store  # a fixture
 
@@ -124,7 +131,7 @@ def test_p8_gc_keeps_referenced_chunks(store):
     # A missing record is not enough: it may arrive later or be restored.
     store.release_obsolete(OTHER, frozenset(), deleted=False)
     assert store.collect().chunks == 0
-    store.release_obsolete(OTHER, frozenset(), deleted=True)
+    release(store, OTHER)
     collected = store.collect()
     assert collected.chunks > 0
     assert get(store, kept) == shared + data_of(500_000, 2, False)

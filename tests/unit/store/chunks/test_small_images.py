@@ -11,7 +11,14 @@ from glance_geo.core.images.manifest import Extent, ManifestBuilder
 from glance_geo.store.chunks import consistency, locks, open_packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support.image_data import chunks
-from tests.support.image_data.chunks import IMAGE, OTHER, data_of, get, put
+from tests.support.image_data.chunks import (
+    IMAGE,
+    OTHER,
+    data_of,
+    get,
+    put,
+    release,
+)
 
 store = chunks.store  # a fixture
 
@@ -40,7 +47,7 @@ def test_packs_are_shared_until_they_are_large(store, monkeypatch):
         assert get(store, result, image=image) == data
     # A shared pack without a writer is garbage-collected like any other.
     for image, _ in images:
-        store.release_obsolete(image, frozenset(), deleted=True)
+        release(store, image)
     store.collect()
     assert not store.pack_files()
 

@@ -21,7 +21,14 @@ from glance_geo.store.chunks.chunkstore import ChunkStore
 from glance_geo.store.chunks.references import COPY
 from tests.support.agents.report_helpers import compact_reports
 from tests.support.image_data import chunks
-from tests.support.image_data.chunks import IMAGE, OTHER, data_of, get, put
+from tests.support.image_data.chunks import (
+    IMAGE,
+    OTHER,
+    data_of,
+    get,
+    put,
+    release,
+)
 from tests.support.image_data.packs import (
     THIRD,
     copied,
@@ -32,6 +39,11 @@ from tests.support.image_data.packs import (
 )
 
 store = chunks.store  # a fixture
+
+
+def lose_index(store):
+    store.close()
+    store.directory.index.unlink()
 
 
 def test_p2_check_finds_every_flipped_bit_of_the_data(store, rng):
@@ -186,6 +198,18 @@ def record_image(records, image, manifest, owner, home='paris'):
     )
 
 
+def rebuild_from(store, records):
+    """Rebuild the index with the help of the site's metadata."""
+    return rebuild.rebuild(
+        store.path,
+        '',
+        referenced_data.list_locations(records, 'paris', 'paris/paris', False),
+        has_metadata=lambda image: referenced_data.has_image_record(
+            records, image
+        ),
+    )
+
+
 LOST = {
     'nothing': lambda records, key: None,
     'it is damaged': lambda records, key: records.backend._entries.update(
@@ -223,18 +247,10 @@ def test_p8_rebuild_keeps_data_whose_metadata_is_unreadable(
         assert all(
             replica_index.is_page(item.id) for item in records.list('holding')
         )
-    store.close()
-    store.directory.index.unlink()
+    lose_index(store)
     for image in (IMAGE, OTHER):
         LOST[what](records, f'image/{image}')
-    result = rebuild.rebuild(
-        store.path,
-        '',
-        referenced_data.list_locations(records, 'paris', 'paris/paris', False),
-        has_metadata=lambda image: referenced_data.has_image_record(
-            records, image
-        ),
-    )
+    result = rebuild_from(store, records)
     again = ChunkStore(store.path)
     again.collect()
     assert get(again, copy, image=OTHER) == data_of(250_000, 4, False)
@@ -266,19 +282,9 @@ def test_p8_rebuild_releases_deleted_images(store, records):
     )
     path, entry = entry_at(store, 5)
     flip(path, entry.offset - packs.HEADER_BYTES + 39)
-    store.close()
-    store.directory.index.unlink()
+    lose_index(store)
     for end in ('a tombstone', 'a marker'):
-        rebuild.rebuild(
-            store.path,
-            '',
-            referenced_data.list_locations(
-                records, 'paris', 'paris/paris', False
-            ),
-            has_metadata=lambda image: referenced_data.has_image_record(
-                records, image
-            ),
-        )
+        rebuild_from(store, records)
         again = ChunkStore(store.path)
         assert again.refs.all() == [], end
         again.close()
@@ -299,8 +305,7 @@ def test_rebuild_is_refused_while_a_writer_is_active(store):
 def test_p7_reference_blob_inside_image_data_is_ignored(store):
     forged = references.blob(OTHER, bytes(32), '0' * 16, 'red')
     put(store, forged)
-    store.close()
-    store.directory.index.unlink()
+    lose_index(store)
     rebuild.rebuild(store.path, '', [])
     assert [r.image for r in ChunkStore(store.path).refs.all()] == [IMAGE]
 
@@ -379,11 +384,10 @@ def test_full_index_raises_store_full(tmp_path):
 def test_p4_release_after_a_rebuild_is_permanent(store):
     """Its old pack entry is not mistaken for one that the index has lost."""
     put(store, data_of(250_000))
-    store.close()
-    store.directory.index.unlink()
+    lose_index(store)
     rebuild.rebuild(store.path, '', [])
     again = ChunkStore(store.path)
-    assert again.release_obsolete(IMAGE, frozenset(), deleted=True)
+    assert release(again, IMAGE)
     again.collect()
     assert not again.refs.all()
     again.close()

@@ -19,7 +19,14 @@ from glance_geo.core.images.unreferenced import COPY, obsolete_references
 from glance_geo.store.chunks import locks, packs, sweep
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support.image_data import chunks
-from tests.support.image_data.chunks import IMAGE, OTHER, data_of, get, put
+from tests.support.image_data.chunks import (
+    IMAGE,
+    OTHER,
+    data_of,
+    get,
+    put,
+    release,
+)
 from tests.support.image_data.packs import (
     THIRD,
     entry_at,
@@ -74,7 +81,7 @@ def test_p7_projects_share_only_what_is_public(store):
     yellow = upload_as(store, data, THIRD, 'yellow', '2' * 16)
     assert yellow.new_bytes >= first.new_bytes
     # Projects that already share the chunks keep them.
-    store.release_obsolete(IMAGE, frozenset(), deleted=True)
+    release(store, IMAGE)
     store.collect()
     for nonce in ('1' * 16, '2' * 16):
         (ref,) = [r for r in store.refs.all(THIRD) if r.nonce == nonce]
@@ -163,7 +170,7 @@ def test_p8_compaction_runs_concurrently_with_uploads_reads_and_gc(store, rng):
         worker.result()
     store.collect()
     assert not problems(store, sample_fraction=1.0)
-    store.release_obsolete(IMAGE, frozenset(), deleted=True)
+    release(store, IMAGE)
     store.collect()
     assert store.index.totals()[0] == 0 and store.pack_files() == []
 
@@ -188,7 +195,7 @@ def test_marking_in_several_passes_gives_the_same_result(store, monkeypatch):
 
     kept, deleted = partly_dead(store)
     for _, _, image in deleted:
-        store.release_obsolete(image, frozenset(), deleted=True)
+        release(store, image)
     monkeypatch.setattr(sweep, '_NAMES_PER_PASS', 7)
     monkeypatch.setattr(sweep, '_ROWS', 3)
     assert store.collect().chunks > 20
@@ -203,7 +210,7 @@ def test_marking_in_several_passes_gives_the_same_result(store, monkeypatch):
 def test_a_removed_pack_does_not_stay_open(store):
     stored = put(store, data_of(300_000, holes=False))
     get(store, stored)
-    store.release_obsolete(IMAGE, frozenset(), deleted=True)
+    release(store, IMAGE)
     store.collect()
     open_paths = [
         os.readlink(f'/proc/self/fd/{fd}')
@@ -306,7 +313,7 @@ def test_unnecessary_gc_is_skipped(store):
     assert not store.collect(always=False).ran
     for change in (
         lambda: store.share(OTHER, 'red'),
-        lambda: store.release_obsolete(OTHER, frozenset(), deleted=True),
+        lambda: release(store, OTHER),
         lambda: store.session().abort(),
     ):
         change()
