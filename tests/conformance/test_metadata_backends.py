@@ -254,22 +254,13 @@ def test_delete_is_idempotent(engine):
     assert engine.fetch('i') == []
 
 
-def test_delete_with_a_stale_token_is_refused(engine):
-    needs(engine, Trait.COMPARE_AND_SET)
-    engine.put('a', b'1', None, ())
-    token = engine.get('a').token
-    engine.put('a', b'2', token, ())
-    with pytest.raises(errors.StaleToken):
-        engine.delete('a', token)
-    engine.delete('a', engine.get('a').token)
-    assert engine.get('a') is None
-
-
 def test_p1_a_deletion_keeps_a_concurrent_write(engine):
     engine.put('a', b'1', None, [Term('i', b'1')])
     token = engine.get('a').token
     engine.put('a', b'2', token, [Term('i', b'2')])
-    with contextlib.suppress(errors.StaleToken):
+    must_refuse = Trait.COMPARE_AND_SET in engine.traits
+    expect = pytest.raises if must_refuse else contextlib.suppress
+    with expect(errors.StaleToken):
         engine.delete('a', token)
     assert engine.get('a').values == (b'2',)
     assert engine.scan('i') == [(b'2', 'a')]
