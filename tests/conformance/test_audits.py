@@ -6,11 +6,10 @@ lost.
 import pytest
 
 from glance_geo.db.backends import open_backend
-from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync.digest_cache import DigestCache
 from tests.support.records import audits
-from tests.support.records.stored_records import digest_of
+from tests.support.records.stored_records import digest_of, memory_store
 from tests.support.records.sync import Peer, pull
 from tests.support.servers import metadata_backends
 
@@ -34,7 +33,7 @@ def test_p4_an_audit_finds_records_that_a_backend_lost(name, tmp_path):
     digest_cache = DigestCache(paris)
     for number in range(30):
         paris.create('image', f'{number}', lambda present: {'name': 'x'})
-    rennes = RecordStore(MemoryBackend(), 'rennes')
+    rennes = memory_store('rennes')
     pull(rennes, paris)
     maintenance = audits.maintenance(paris, Peer(rennes), digests=digest_cache)
     assert not maintenance.audit() and maintenance.last.compared == 30

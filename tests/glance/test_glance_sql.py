@@ -20,11 +20,10 @@ from glance.tests.functional.db import base_metadef, test_sqlalchemy
 from oslo_config import cfg
 from oslo_db import options
 
-from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.calls.placement import ImagePlacement
 from glance_geo.db.glance_sql.placement import PlacementAPI
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.db.sql import calls
+from tests.support.records.stored_records import memory_store
 from tests.support.servers import cockroach, glance_database
 
 # ``test_contention`` calls each function in every run.
@@ -89,7 +88,7 @@ class OnDatabase:
             config(debug=False)
             sql_api.clear_db_env()
             self.addCleanup(lambda: sql_api.get_engine().dispose())
-            rules = ImagePlacement(RecordStore(MemoryBackend(), 'paris'))
+            rules = ImagePlacement(memory_store('paris'))
             return PlacementAPI(
                 calls.RetryingAPI(sql_api), 'paris', lambda: rules
             )

@@ -14,11 +14,11 @@ from glance_geo.core import errors
 from glance_geo.core.records import codec
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends import open_backend
-from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync import gc
 from tests.support.harness import seeds
 from tests.support.records import audits
+from tests.support.records.stored_records import memory_store
 from tests.support.records.sync import Peer, pull
 from tests.support.servers.redis_states import running
 
@@ -558,7 +558,7 @@ def test_p4_damaged_counters_never_reuse_a_sequence_number(redis, what):
     prefix = f'counters-{what.replace(" ", "-")}'
     url = f'{redis.url}?prefix={prefix}'
     store = fill(open_backend(url))
-    other = RecordStore(MemoryBackend(), 'rennes')
+    other = memory_store('rennes')
     gc.exchange_round(other, Peer(store))
     pull(other, store)
     COUNTERS[what](redis.client(), f'{{{prefix}}}:n')

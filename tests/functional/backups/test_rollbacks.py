@@ -18,7 +18,6 @@ from geolab import uploads
 from glance_geo.core import errors
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends import open_backend
-from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import fence
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync import gc
@@ -28,6 +27,7 @@ from tests.support.records.backend_images import image
 from tests.support.records.callers import ADMIN
 from tests.support.records.convergence import Wire
 from tests.support.records.sealing import snapshot
+from tests.support.records.stored_records import memory_store
 from tests.support.servers import metadata_backends
 
 pytestmark = pytest.mark.faults
@@ -264,7 +264,7 @@ def test_an_unpadded_or_damaged_fence_file_is_read(tmp_path):
 
 # -- what peers have seen -----------------------------------------------------
 def sites(*names):
-    stores = {name: RecordStore(MemoryBackend(), name) for name in names}
+    stores = {name: memory_store(name) for name in names}
     for store in stores.values():
         announce(store)
     return stores

@@ -23,14 +23,13 @@ from glance.common import exception
 from oslo_config import cfg
 from sqlalchemy.engine import make_url
 
-from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.calls.placement import ImagePlacement
 from glance_geo.db.glance_sql.placement import PlacementAPI
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.db.sql import commits, plugin
 from glance_geo.db.sql.connection import PsycopgConnection
 from tests.support.harness import tiers
 from tests.support.harness.threads import run_threads
+from tests.support.records.stored_records import memory_store
 from tests.support.servers import cockroach, glance_database
 from tests.support.servers.glance_database import (
     ADMIN,
@@ -425,7 +424,7 @@ def count_round_trips(api, proxy):
 )
 def test_round_trips_are_fewer_than_stock(connect, database, proxy):
     """``doc/source/cockroachdb.rst`` has the table that this prints."""
-    rules = ImagePlacement(RecordStore(MemoryBackend(), 'paris'))
+    rules = ImagePlacement(memory_store('paris'))
     api = PlacementAPI(
         connect(through(database, proxy)), 'paris', lambda: rules
     )

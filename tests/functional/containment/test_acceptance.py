@@ -8,8 +8,6 @@ import pytest
 from glance_geo.core.records import codec, uploads, versions
 from glance_geo.core.records.record import REMOVED, REVOKED
 from glance_geo.core.roles import Role
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import conflicts
 from glance_geo.replication.cluster import retirement
 from tests.support.records.signed_sites import (
@@ -22,6 +20,7 @@ from tests.support.records.signed_sites import (
     location,
     prop,
 )
+from tests.support.records.stored_records import memory_store
 
 pytestmark = pytest.mark.hostile
 
@@ -81,7 +80,7 @@ def test_p4_a_second_upload_becomes_another_image(cloud, restored, uploader):
     cloud.write(uploader, image, upload('2'))
     cloud.sync()
     keys = cloud[restored].keys
-    cloud[restored] = RecordStore(MemoryBackend(), restored, keys=keys)
+    cloud[restored] = memory_store(restored, keys=keys)
     for encoded in backup:
         cloud[restored].merge(codec.decode(encoded))
     cloud.write(restored, image, upload('3'))
@@ -154,7 +153,7 @@ def test_p4_edge_sites_get_the_same_record_in_every_order(cloud):
     ]
     results, keys = [], cloud.issue('brest', Role.EDGE)
     for order in itertools.permutations(messages):
-        store = RecordStore(MemoryBackend(), 'brest', keys=keys)
+        store = memory_store('brest', keys=keys)
         for message in order:
             store.receive(message, STOLEN)
         results.append(store.get('image', image))

@@ -11,7 +11,6 @@ import itertools
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.backends.sqlite import backend
 from glance_geo.db.records import limits
 from glance_geo.db.records.record_store import RecordStore
@@ -24,6 +23,7 @@ from tests.support.image_data import disks
 from tests.support.image_data.disks import fill
 from tests.support.records.batched_audits import Counting
 from tests.support.records.marked_pages import Marked
+from tests.support.records.stored_records import memory_store
 
 pytestmark = pytest.mark.faults
 
@@ -35,7 +35,7 @@ def test_p3_on_a_full_disk_metadata_can_still_be_deleted(disk):
     store = RecordStore(
         backend.open_backend(f'sqlite:///{directory}/m.db'), 'paris'
     )
-    other = RecordStore(MemoryBackend(), 'rennes')
+    other = memory_store('rennes')
 
     def image(at, id, text='x'):
         return at.create(

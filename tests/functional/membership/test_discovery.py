@@ -6,11 +6,10 @@ their own ``peers`` option or a restart.
 import pytest
 
 from glance_geo.core.topology import Address
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import discovery, trust
 from tests.support.agents.membership import list_peer, reachable
 from tests.support.records import forgery
+from tests.support.records.stored_records import memory_store
 
 
 @pytest.fixture
@@ -69,7 +68,7 @@ def test_p6_invented_sites_are_tried_in_batches_and_delay_nothing(cloud):
     cloud.start()
     invented = {f'x{number}' for number in range(20)}
     for site in sorted(invented):
-        records = RecordStore(MemoryBackend(), site)
+        records = memory_store(site)
         fields = {'site': {'address': '127.0.0.1:1'}}
         lyon.records.merge(records.create('site', site, lambda _, f=fields: f))
         lyon.records.replication.advance(records.replication.vector())
@@ -96,7 +95,7 @@ def test_p6_the_number_of_discovered_sites_is_limited():
 
 
 def test_p7_an_invalid_address_is_ignored():
-    records = RecordStore(MemoryBackend(), 'paris')
+    records = memory_store('paris')
     for text in (
         '',
         'x',

@@ -11,11 +11,10 @@ import pytest
 from glance_geo.core import errors, health
 from glance_geo.core.records import codec
 from glance_geo.core.topology import Address
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster.leader import DuplicateSiteDetector
 from tests.support.agents.peers import peer_table
 from tests.support.attacks.members import assert_healthy
+from tests.support.records.stored_records import memory_store
 
 pytestmark = pytest.mark.hostile
 
@@ -44,7 +43,7 @@ def test_p7_a_peer_cannot_make_a_site_its_own_duplicate(cloud):
     """The peers report another address of the same node, such as a proxy."""
     *peers, nantes = cloud
     servers, proxy = cloud.environment.network.servers, '127.0.0.1:1'
-    forged = RecordStore(MemoryBackend(), 'nantes').create(
+    forged = memory_store('nantes').create(
         'site', 'nantes', lambda _: {'site': {'address': proxy}}
     )
     for peer in peers:
@@ -57,7 +56,7 @@ def test_p7_a_peer_cannot_make_a_site_its_own_duplicate(cloud):
 
 
 def test_p9_duplicate_with_unreadable_record_is_detected():
-    log = RecordStore(MemoryBackend(), 'lyon')
+    log = memory_store('lyon')
     log.create('site', 'lyon', lambda _: {'site': {'address': '127.0.0.1:1'}})
     twin = types.SimpleNamespace(
         get_site_status=lambda: b'later', close=lambda: None

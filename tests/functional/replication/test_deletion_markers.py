@@ -26,7 +26,7 @@ from tests.support.records.backend_images import image
 from tests.support.records.callers import ADMIN
 from tests.support.records.deletions import SyncedStores
 from tests.support.records.markers import ID
-from tests.support.records.stored_records import markers_of
+from tests.support.records.stored_records import markers_of, memory_store
 from tests.support.servers import metadata_backends
 
 
@@ -72,13 +72,13 @@ def create_marker(store, id=ID, owner='p'):
 
 
 def test_exports_and_migrations_carry_markers(tmp_path):
-    origin = RecordStore(MemoryBackend(), 'paris')
+    origin = memory_store('paris')
     create_marker(origin)
     origin.update('image', 'other', lambda present: {'name': 'y'})
     path = str(tmp_path / 'file')
     record_files.write(path, origin.everything(), 2)
     total, exported, _ = record_files.read(path)
-    imported = RecordStore(MemoryBackend(), 'rennes')
+    imported = memory_store('rennes')
     for record in exported:
         imported.merge(record)
     migrated = RecordStore(open_backend(f'sqlite:///{tmp_path}/m.db'), 'paris')

@@ -8,12 +8,12 @@ from glance_geo.core.records import codec
 from glance_geo.core.records.record import Creation, Record, Sibling
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends import open_backend
-from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
 from glance_geo.replication.sync.pull import pull
 from tests.support.records import audits
 from tests.support.records.damage import damage
+from tests.support.records.stored_records import memory_store
 from tests.support.records.sync import Peer
 from tests.support.servers import metadata_backends
 
@@ -34,12 +34,7 @@ def dropped(store, kind='image'):
     """Let an audit quarantine a record that a peer permanently deleted."""
     store.create(kind, 'i', lambda present: {'name': 'x'})
     store.gc.is_marked = lambda key, creation: key == f'{kind}/i'
-    assert (
-        audits.audit(
-            store, Peer(RecordStore(MemoryBackend(), 'rennes'))
-        ).dropped
-        == 1
-    )
+    assert audits.audit(store, Peer(memory_store('rennes'))).dropped == 1
     (entry,) = quarantine.list_entries(store)
     return entry
 
@@ -55,7 +50,7 @@ def test_p4_a_dropped_record_is_restored_as_a_new_write(store):
     assert list(store.replication.newer(seen)) == [
         restored
     ]  # so that it replicates
-    remote = RecordStore(MemoryBackend(), 'rennes')
+    remote = memory_store('rennes')
     remote.replication.advance(seen)
     pull(remote, Peer(store))
     assert remote.get('namespace', 'i') == restored
@@ -96,7 +91,7 @@ def test_an_invalid_record_from_a_peer_cannot_be_restored(store):
         {'lyon.1': 1},
         {'visibility': {('lyon.1', 1): Sibling(1, 'everybody')}},
     )
-    origin = RecordStore(MemoryBackend(), 'rennes')
+    origin = memory_store('rennes')
     pull(store, Peer(origin, lambda frames: [codec.encode(bad), b'\1x']))
     listed = sorted(
         quarantine.list_entries(store), key=lambda entry: entry.key

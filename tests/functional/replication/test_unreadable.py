@@ -14,7 +14,6 @@ from glance_geo.core.records import codec, digests
 from glance_geo.core.records.record import Record, Unreadable, includes
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.db.backends import open_backend
-from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.migration import copy
 from glance_geo.db.records.local_state import load_round
 from glance_geo.db.records.record_store import RecordStore
@@ -26,7 +25,7 @@ from glance_geo.replication.sync.pull import pull
 from tests.support.records import audits
 from tests.support.records.damage import DAMAGES, damage
 from tests.support.records.record_histories import histories
-from tests.support.records.stored_records import digest_of
+from tests.support.records.stored_records import digest_of, memory_store
 from tests.support.records.sync import Peer
 from tests.support.servers import metadata_backends
 
@@ -84,7 +83,7 @@ def test_p4_the_vector_does_not_cover_an_unsent_record(how):
     last = paris.replication.vector()[paris.replication.incarnation]
     pull(rennes, Peer(paris))
     damage(paris, 'image/i', how)
-    nantes = RecordStore(MemoryBackend(), 'nantes')
+    nantes = memory_store('nantes')
     notices = []
     pull(nantes, Peer(paris), unsent=notices.append)
     assert [(notice.key, notice.dot) for notice in notices] == [
@@ -107,7 +106,7 @@ def test_p4_the_vector_does_not_cover_an_unsent_record(how):
 def test_p4_a_bootstrap_from_a_damaged_site_lists_missing_records(how):
     paris, rennes = sites(2)
     damage(paris, 'image/i', how)
-    nantes = RecordStore(MemoryBackend(), 'nantes')
+    nantes = memory_store('nantes')
     result = bootstrap.run(SystemClock(), nantes, Peer(paris))
     assert result.lacking == ['image/i']
     assert nantes.get('image', 'k')
@@ -131,7 +130,7 @@ def test_p4_a_lost_row_is_refetched_and_removed_nowhere(count, losers):
 
 
 def test_p4_tombstones_wait_for_a_site_that_the_index_lost():
-    paris, rennes = (RecordStore(MemoryBackend(), name) for name in NAMES[:2])
+    paris, rennes = (memory_store(name) for name in NAMES[:2])
     for store in (paris, rennes):
         store.update(
             'site', store.site, lambda present: {'site': {'name': 'x'}}
@@ -229,7 +228,7 @@ def test_a_record_too_long_to_be_sent_holds_up_no_other(monkeypatch):
 def test_p4_a_copy_of_a_damaged_backend_claims_no_more_than_it_has():
     paris, rennes = sites(2)
     damage(paris, 'image/i', 'cut short')
-    target = RecordStore(MemoryBackend(), 'paris')
+    target = memory_store('paris')
     source = copy.RecordSource(paris)
     assert source.count() == 2
     source.copy_to(target, lambda: None)
@@ -243,7 +242,7 @@ def test_p4_a_copy_of_a_damaged_backend_claims_no_more_than_it_has():
 @pytest.mark.parametrize('noted', [True, False])
 def test_p8_data_of_an_unindexed_or_unreadable_image_is_not_released(noted):
     """A displaced image still has its data under its original id."""
-    paris, rennes = (RecordStore(MemoryBackend(), name) for name in NAMES[:2])
+    paris, rennes = (memory_store(name) for name in NAMES[:2])
     paris.create('image', 'i', lambda present: {'name': 'x'})
     rennes.create('image', 'i', lambda present: {'name': 'y'})
     pull(paris, Peer(rennes))

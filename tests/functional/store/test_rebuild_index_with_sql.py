@@ -8,13 +8,13 @@ from glance_geo.conf import options
 from glance_geo.core import errors
 from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.glance_sql.records import SQLRecords
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import stores
 from glance_geo.store.chunks import packs
 from glance_geo.store.chunks.chunkstore import ChunkStore
 from tests.support.image_data import chunks
 from tests.support.image_data.chunks import IMAGE, OTHER, data_of, put
 from tests.support.image_data.packs import copied, entry_at, flip, upload_as
+from tests.support.records.stored_records import memory_store
 from tests.unit.store.chunks.test_store_damage import record_image
 
 store = chunks.store  # a fixture
@@ -53,7 +53,7 @@ def test_p8_a_rebuild_keeps_the_data_of_existing_images(
     """Replicas and partly damaged uploads stay. Images that are not in the
     database do not.
     """
-    glance = RecordStore(MemoryBackend(), 'paris')
+    glance = memory_store('paris')
     sql_records = SQLRecords(MemoryBackend(), 'paris', None)
     monkeypatch.setattr(
         sql_records, 'images_where', lambda where: glance.list('image')

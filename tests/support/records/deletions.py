@@ -8,13 +8,13 @@ from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import image_fields
 from glance_geo.db import api
-from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync import gc
 from tests.support.records import audits
 from tests.support.records.callers import ADMIN
 from tests.support.records.convergence import restored
 from tests.support.records.markers import ID
+from tests.support.records.stored_records import memory_store
 from tests.support.records.sync import Peer, pull
 
 SITES = ('paris', 'rennes', 'nantes')
@@ -27,9 +27,7 @@ class SyncedStores:
     """The record stores of three sites, which a test syncs by hand."""
 
     def __init__(self):
-        self.stores = {
-            name: RecordStore(MemoryBackend(), name) for name in SITES
-        }
+        self.stores = {name: memory_store(name) for name in SITES}
         for name, store in self.stores.items():
             store.update('site', name, lambda present: {'site': {}})
         self.meet()

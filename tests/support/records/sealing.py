@@ -5,11 +5,11 @@ import copy
 import itertools
 
 from glance_geo.core.records import vectors
-from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.sync import gc
 from tests.support.records import convergence
+from tests.support.records.stored_records import memory_store
 from tests.support.records.sync import Peer, pull
 
 SITES = ('paris', 'rennes', 'nantes', 'lyon')
@@ -28,7 +28,7 @@ def announce(store):
 
 
 def sites(*names):
-    stores = {name: RecordStore(MemoryBackend(), name) for name in names}
+    stores = {name: memory_store(name) for name in names}
     for store in stores.values():
         announce(store)
     sync_stores(stores)

@@ -1,10 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Inspects the contents of a record store."""
+"""Creates record stores in memory, and inspects their contents."""
 
 import hashlib
 
 from glance_geo.core.records import digests
+from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import index_terms
+from glance_geo.db.records.record_store import RecordStore
+
+
+def memory_store(site, **options):
+    """Return an empty record store of a site, in memory."""
+    return RecordStore(MemoryBackend(), site, **options)
 
 
 def digest_of(store):

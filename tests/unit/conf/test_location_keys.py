@@ -18,9 +18,8 @@ from glance_geo.conf import location_keys
 from glance_geo.core import errors
 from glance_geo.core.images import location
 from glance_geo.core.status import to_document
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership, site_record
+from tests.support.records.stored_records import memory_store
 from tests.support.sites.commands import run
 
 IMAGE = '11111111-2222-3333-4444-555555555555'
@@ -194,7 +193,7 @@ def test_two_sites_see_the_same_difference(one, other):
 
 
 def test_p9_status_lists_sites_with_different_keys():
-    records = RecordStore(MemoryBackend(), 'paris')
+    records = memory_store('paris')
     accepted = prints('k2', 'k1')
     own = site_record.SiteKeys('paris', records, lambda: (accepted, None))
     own.announce()

@@ -10,17 +10,16 @@ from geolab import uploads
 from glance_geo.core import errors
 from glance_geo.core.placement import shards
 from glance_geo.core.records import deletion_markers, vectors
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import barriers, conflicts, images, links
 from glance_geo.rest import errors as rest_errors
 from glance_geo.rest.middleware import GeoMiddleware
 from tests.support.image_data.chunks import IMAGE
+from tests.support.records.stored_records import memory_store
 
 
 @pytest.fixture
 def records():
-    store = RecordStore(MemoryBackend(), 'paris')
+    store = memory_store('paris')
     store.create('image', IMAGE, lambda _: {'name': 'a', 'owner': 'demo'})
     return store
 
@@ -56,7 +55,7 @@ def test_p7_deletion_marker_is_visible_only_to_the_owner(records):
 
 
 def test_conflict_resolution_rejects_an_invalid_value(records):
-    other = RecordStore(MemoryBackend(), 'rennes')
+    other = memory_store('rennes')
     other.merge(records.get('image', IMAGE))
     records.update('image', IMAGE, lambda _: {'name': 'b'})
     records.merge(other.update('image', IMAGE, lambda _: {'name': 'c'}))
@@ -88,7 +87,7 @@ def test_seals_are_not_counted_as_writes():
 
 
 def test_p9_shards_count_as_replicas_of_a_spread_image():
-    records = RecordStore(MemoryBackend(), 'a')
+    records = memory_store('a')
     uploads.record(records, 'a', IMAGE, bytes(32), 9, geo_policy='spread')
     decision = {'sites': ['a', 'b', 'c'], 'why': 'spread', 'each': 2}
     records.update('placement', IMAGE, lambda _: {'decision': decision})

@@ -17,11 +17,10 @@ from glance_geo.core.records import codec, record, revert, validation
 from glance_geo.core.records.clock import HybridClock
 from glance_geo.core.records.families import PREFETCHES
 from glance_geo.core.records.record import Record, Sibling
-from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.local_state import wall_ms
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import prefetch as operations
 from tests.support.agents.placement_nodes import MINUTE, PlacementNode
+from tests.support.records.stored_records import memory_store
 
 ID = '00000000-0000-4000-8000-000000000000'
 HOUR = 3600 * 1_000_000
@@ -31,7 +30,7 @@ SITES = ('paris', 'rennes', 'nantes')
 
 
 def store(site='paris'):
-    records = RecordStore(MemoryBackend(), site)
+    records = memory_store(site)
     for entry in SITES:
         value = {'name': entry, 'node': f'{entry}/{entry}', 'reads': 1}
         records.update('site', entry, lambda _, value=value: {'site': value})

@@ -8,8 +8,7 @@ from glance_geo.core.placement import capacity, replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import codec, validation
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
+from tests.support.records.stored_records import memory_store
 
 ID = '00000000-0000-4000-8000-000000000000'
 NAMES = [f's{n}' for n in range(6)]
@@ -31,8 +30,7 @@ def decided(records):
 
 def test_p4_concurrent_decisions_merge_and_a_later_one_replaces_both():
     paris, rennes, nantes = (
-        RecordStore(MemoryBackend(), name)
-        for name in ('paris', 'rennes', 'nantes')
+        memory_store(name) for name in ('paris', 'rennes', 'nantes')
     )
 
     def send(source, target):
@@ -52,7 +50,7 @@ def test_p4_concurrent_decisions_merge_and_a_later_one_replaces_both():
 
 
 def test_decision_is_deleted_with_its_image():
-    records = RecordStore(MemoryBackend(), 'paris')
+    records = memory_store('paris')
     records.create('image', ID, lambda present: {'owner': 'one'})
     record = decide(records, 'paris')
     assert not records.gc.is_deleted_or_expired(

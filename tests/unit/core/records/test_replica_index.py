@@ -19,10 +19,9 @@ from glance_geo.core.records.replica_index import (
 )
 from glance_geo.core.replicas import lookup, report_compaction
 from glance_geo.core.replicas.model import Replica
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import index_pages, reporter
 from glance_geo.replication.runtime.clock import SystemClock
+from tests.support.records.stored_records import memory_store
 from tests.support.records.sync import pull
 
 NODE = 'paris/paris'
@@ -134,7 +133,7 @@ class Site:
     """A site whose agent follows its records."""
 
     def __init__(self, name, node=''):
-        self.records = RecordStore(MemoryBackend(), name)
+        self.records = memory_store(name)
         self.node = node
         self.begin()
 

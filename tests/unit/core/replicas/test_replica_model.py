@@ -5,8 +5,7 @@ import pytest
 
 from glance_geo.core.replicas.model import PullStatus, Replica, ReplicaState
 from glance_geo.core.site_info import SiteInfo
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
+from tests.support.records.stored_records import memory_store
 
 REPORT = {
     'image': 'i',
@@ -86,7 +85,7 @@ def test_a_malformed_report_counts_as_unknown(document):
     ],
 )
 def test_a_site_description_encodes_to_the_stored_document(optional):
-    records, document = RecordStore(MemoryBackend(), 'paris'), SITE | optional
+    records, document = memory_store('paris'), SITE | optional
     records.update('site', 'paris', lambda present: {'site': document})
     site_info = SiteInfo.from_record(records.get('site', 'paris'))
     assert site_info.to_document() == document

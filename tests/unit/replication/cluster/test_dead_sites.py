@@ -3,10 +3,9 @@
 
 import pytest
 
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster.peers import LivenessState, SiteLiveness
 from tests.support.agents.peers import peer_table
+from tests.support.records.stored_records import memory_store
 
 SITES = ('paris', 'rennes', 'nantes', 'lyon')
 HOUR = 3600.0
@@ -17,7 +16,7 @@ class Watch:
 
     def __init__(self, clock):
         self.clock = clock
-        self.records = RecordStore(MemoryBackend(), 'paris')
+        self.records = memory_store('paris')
         self.start()
 
     def start(self):

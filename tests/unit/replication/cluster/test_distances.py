@@ -10,14 +10,13 @@ import pytest
 from glance_geo.core import coordinates, errors
 from glance_geo.core.coordinates import Position
 from glance_geo.core.records import validation
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import distances
 from glance_geo.replication.cluster.distances import Distances
 from glance_geo.replication.cluster.leader import leader_only
 from glance_geo.replication.replicas.sources import SourceFinder
 from glance_geo.replication.runtime.clock import SystemClock
 from tests.support.agents.peers import peer_table
+from tests.support.records.stored_records import memory_store
 
 # Positions on a line, in milliseconds. The last site was never reached.
 PLACES = {f's{n}': 10 * n for n in range(1, 10)}
@@ -26,14 +25,14 @@ UNMEASURED = 's9'
 
 def position_record(name, position):
     """Return the record in which a site publishes its position."""
-    return RecordStore(MemoryBackend(), name).create(
+    return memory_store(name).create(
         'site', name, lambda _: {'site': {'name': name}, 'position': position}
     )
 
 
 @pytest.fixture
 def log():
-    log = RecordStore(MemoryBackend(), 'paris')
+    log = memory_store('paris')
     log.update('site', 'paris', lambda _: {'site': {'name': 'paris'}})
     for name, place in PLACES.items():
         log.merge(
@@ -122,7 +121,7 @@ def test_only_the_leader_publishes_the_position(log, peers, due):
 
 
 def test_p7_site_cannot_write_the_position_of_another():
-    evil = RecordStore(MemoryBackend(), 'evil')
+    evil = memory_store('evil')
     evil.merge(position_record('rennes', [1, 2, 3]))
     evil.update('site', 'rennes', lambda _: {'position': [9, 9, 9]})
     with pytest.raises(

@@ -8,18 +8,17 @@ from glance_geo.core import errors
 from glance_geo.core.images.image_info import report_id
 from glance_geo.core.replicas.model import PullStatus, Replica, ReplicaState
 from glance_geo.core.status import AgentStatus, TrafficStatus, TransfersStatus
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.monitoring.catalogue import Catalogue, View
 from glance_geo.replication.monitoring.health import StatusProbe
 from glance_geo.replication.monitoring.metrics import StatusCollector
 from tests.support.image_data.chunks import IMAGE
+from tests.support.records.stored_records import memory_store
 
 MANIFEST = b'm' * 32
 
 
 def test_p9_a_deleted_image_leaves_the_catalogue():
-    records = RecordStore(MemoryBackend(), 'paris')
+    records = memory_store('paris')
     catalogue = Catalogue(records)
     catalogue.include_images()
     uploads.record(records, 'paris', IMAGE, MANIFEST, 10)
@@ -47,9 +46,7 @@ def test_p9_a_deleted_image_leaves_the_catalogue():
 
 def test_p9_a_conflict_ends_even_if_its_resolution_was_not_noted():
     """The watcher misses records that an audit has merged."""
-    paris, rennes = (
-        RecordStore(MemoryBackend(), s) for s in ('paris', 'rennes')
-    )
+    paris, rennes = (memory_store(s) for s in ('paris', 'rennes'))
     catalogue = Catalogue(paris)
     rennes.merge(paris.update('image', IMAGE, lambda _: {'name': 'old'}))
     paris.update('image', IMAGE, lambda _: {'name': 'a'})

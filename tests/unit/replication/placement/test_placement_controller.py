@@ -10,11 +10,10 @@ from glance_geo.core.placement import plan, replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records import validation
 from glance_geo.core.replicas.model import PullStatus, Replica, ReplicaState
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import placement
 from glance_geo.replication.placement import controller
 from tests.support.agents.placement_nodes import DAY, MINUTE, PlacementNode
+from tests.support.records.stored_records import memory_store
 
 GIB = 1 << 30
 NAMES = ('paris', 'rennes', 'nantes', 'lyon', 'brest')
@@ -28,7 +27,7 @@ class World:
     """Sites that share one record store but measure their own distances."""
 
     def __init__(self, **free):
-        self.log = RecordStore(MemoryBackend(), 'paris')
+        self.log = memory_store('paris')
         self.sites = list(free)
         for site, free_bytes in free.items():
             site_info = {'name': site, 'node': f'{site}/{site}', 'zone': 'eu'}

@@ -12,14 +12,13 @@ from glance_geo.core.placement import prefetch, replica_set
 from glance_geo.core.placement.prefetch import PrefetchRequest
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.records.families import PREFETCHES
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.placement.under_replication import (
     Members,
     count_replicas,
 )
 from tests.support.agents.placement_nodes import MINUTE, PlacementNode
 from tests.support.records.markers import ID
+from tests.support.records.stored_records import memory_store
 
 SITES = ('paris', 'rennes', 'nantes', 'lyon')
 NODES = {site: [f'{site}/{site}'] for site in SITES}
@@ -47,7 +46,7 @@ def store_with_reports(chunk_counts, **properties):
     """Return a record store with one image and the given chunk counts per
     site.
     """
-    records = RecordStore(MemoryBackend(), 'paris')
+    records = memory_store('paris')
     uploads.record(records, 'paris', ID, bytes(32), 9, **properties)
     for site, chunk_count in chunk_counts.items():
         if chunk_count is not None:

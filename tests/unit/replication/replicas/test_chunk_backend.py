@@ -11,13 +11,12 @@ from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.replicas.fetch_order import first_node
 from glance_geo.core.replicas.model import Replica, ReplicaState
 from glance_geo.core.replicas.plan import StartFetch
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas.chunk_backend import (
     ChunkBackend,
     ReplicaSettings,
 )
 from glance_geo.replication.replicas.sources import SourceFinder
+from tests.support.records.stored_records import memory_store
 
 IMAGE = '11111111-2222-3333-4444-555555555555'
 MANIFEST = b'\1' * 32
@@ -26,7 +25,7 @@ NODE = 'rennes/first'
 
 @pytest.fixture
 def records():
-    records = RecordStore(MemoryBackend(), 'rennes')
+    records = memory_store('rennes')
     uploads.record(records, 'paris', IMAGE, MANIFEST, 1000)
     return records
 

@@ -16,12 +16,11 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.replicas.eviction import EvictionCandidate, EvictionKind
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import leases
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.runtime.runtime import Runtime
 from tests.support.harness.interleaving import CachedRecords, every_order, step
+from tests.support.records.stored_records import memory_store
 
 IMAGE = '11111111-2222-3333-4444-555555555555'
 MANIFEST = bytes(32)
@@ -168,7 +167,7 @@ class World:
 
 @pytest.fixture
 def log():
-    records = RecordStore(MemoryBackend(), 'paris')
+    records = memory_store('paris')
     for site in SITES:
         site_info = {'name': site, 'node': f'{site}/{site}', 'reads': 1}
         site_info['role'] = 'core'  # One lease then permits an eviction.

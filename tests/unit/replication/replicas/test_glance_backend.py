@@ -9,13 +9,12 @@ from geolab import uploads
 from glance_geo.core import errors
 from glance_geo.core.images.image_info import report_id
 from glance_geo.core.records.site_properties import IMPORT_LOCK, property_field
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas.glance_backend import (
     GlanceBackend,
     SiteLocalStores,
 )
 from tests.support.agents.report_helpers import watch
+from tests.support.records.stored_records import memory_store
 
 LOCK = property_field(IMPORT_LOCK, 'paris')
 
@@ -24,7 +23,7 @@ class Glance:
     """A fake Glance that locks an image until the test finishes its copy."""
 
     def __init__(self, images=3, is_complete=True):
-        self.log = RecordStore(MemoryBackend(), 'paris')
+        self.log = memory_store('paris')
         self.log.update('site', 'paris', lambda _: {'site': {'name': 'paris'}})
         self.images = [
             f'00000000-0000-4000-8000-{number:012}' for number in range(images)

@@ -25,8 +25,6 @@ from glance_geo.core.interfaces.chunks import LocalChunks
 from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.capacity import Capacity
 from glance_geo.core.placement.replica_set import ReplicaSet
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.replicas.eviction import Evictor
 from glance_geo.replication.replicas.leases import (
@@ -38,6 +36,7 @@ from glance_geo.replication.replicas.leases import (
 from glance_geo.replication.rpc import messages
 from glance_geo.store.chunks.references import COPY, Reference
 from tests.support.harness.interleaving import CachedRecords
+from tests.support.records.stored_records import memory_store
 
 SITES = ('paris', 'lyon', 'rennes', 'nantes')
 LAYOUTS = [
@@ -65,7 +64,7 @@ def metadata(layout, draining):
     :param layout: the sites among which the spread images are divided
     :param draining: the site itself if it is draining, otherwise None
     """
-    records = RecordStore(MemoryBackend(), 'metz')
+    records = memory_store('metz')
     for site in SITES:
         info = {'name': site, 'node': f'{site}/{site}', 'reads': 1}
         info['role'] = 'core'

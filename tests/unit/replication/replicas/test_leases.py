@@ -7,8 +7,6 @@ from unittest import mock
 import pytest
 
 from glance_geo.core import errors
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas.leases import (
     DrainLeases,
     LeaseClient,
@@ -17,6 +15,7 @@ from glance_geo.replication.replicas.leases import (
 )
 from glance_geo.replication.rpc import messages
 from glance_geo.replication.rpc.messages import LeaseRequest, LeaseResponse
+from tests.support.records.stored_records import memory_store
 from tests.unit.replication.replicas import (
     test_eviction_interleavings as interleavings,
 )
@@ -107,7 +106,7 @@ def test_p8_no_lease_is_granted_until_all_evictions_have_ended(
     runtime, monkeypatch
 ):
     monkeypatch.setattr(interleavings, 'step', lambda: None)
-    records = RecordStore(MemoryBackend(), 'paris')
+    records = memory_store('paris')
     manager = LeaseManager(runtime, 'paris', records, interleavings.Store())
     key = IMAGE, MANIFEST
     request = LeaseRequest([key])
@@ -124,7 +123,7 @@ def test_p8_no_lease_is_granted_unless_the_store_is_flushed(
     monkeypatch.setattr(interleavings, 'step', lambda: None)
     store = interleavings.Store()
     store.sync = mock.Mock(side_effect=errors.StoreUnusable('I/O error'))
-    records = RecordStore(MemoryBackend(), 'paris')
+    records = memory_store('paris')
     manager = LeaseManager(runtime, 'paris', records, store)
     with pytest.raises(errors.StoreUnusable):
         manager.grant(LeaseRequest([(IMAGE, MANIFEST)]))
@@ -133,7 +132,7 @@ def test_p8_no_lease_is_granted_unless_the_store_is_flushed(
 def test_p8_no_lease_is_granted_on_a_replica_that_fails_verification(runtime):
     store = interleavings.Store()
     store.verify = lambda keeps: False
-    records = RecordStore(MemoryBackend(), 'paris')
+    records = memory_store('paris')
     manager = LeaseManager(runtime, 'paris', records, store)
     (result,) = manager.grant(LeaseRequest([(IMAGE, MANIFEST)])).results
     assert 'has no complete replica' in result

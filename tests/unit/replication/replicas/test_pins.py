@@ -16,14 +16,13 @@ from glance_geo.core.ipfs import cids
 from glance_geo.core.records.replica_index import IPFS_SUFFIX
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.replicas.model import Replica, ReplicaState
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import replica_status
 from glance_geo.replication.replicas.ipfs_backend import IPFSBackend, IPFSStore
 from glance_geo.store.ipfs import writing
 from glance_geo.store.ipfs.pins import PinReferences
 from tests.support.agents.report_helpers import watch
 from tests.support.image_data.chunks import IMAGE, OTHER
+from tests.support.records.stored_records import memory_store
 
 CID = str(cids.of_leaf(b'x'))
 SIZE = 40 << 20
@@ -62,7 +61,7 @@ class Pins:
 
 @pytest.fixture
 def site(runtime):
-    records, node = RecordStore(MemoryBackend(), 'rennes'), Pins()
+    records, node = memory_store('rennes'), Pins()
     uri = location.issue_ipfs('swarm', IMAGE, CID, '0' * 16, 'k1', KEY).uri
     records.create(
         'image',

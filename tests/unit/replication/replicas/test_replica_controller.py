@@ -11,14 +11,13 @@ from glance_geo.core.replicas import fetch_order
 from glance_geo.core.replicas.fetch_order import Obstacle
 from glance_geo.core.replicas.model import ReplicaState
 from glance_geo.core.replicas.plan import LocalReplica
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import prefetch
 from glance_geo.replication.replicas.controller import (
     ReplicaBackend,
     ReplicaController,
 )
 from glance_geo.replication.runtime.backoff import Backoff
+from tests.support.records.stored_records import memory_store
 
 LARGE = fetch_order.LARGE_BYTES + 1
 IMAGES = [f'11111111-2222-3333-4444-{n:012}' for n in range(8)]
@@ -37,7 +36,7 @@ class Node(ReplicaBackend):
 
     def __init__(self, runtime):
         self.clock = runtime.clock
-        self.records = RecordStore(MemoryBackend(), 'rennes')
+        self.records = memory_store('rennes')
         self.complete, self.attempts, self.forgotten = [], [], []
         self.obstacles, self.sources, self.lookup_seconds = {}, {}, {}
         self.throttled_sites, self.links = set(), {}

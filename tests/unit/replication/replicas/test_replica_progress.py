@@ -30,8 +30,6 @@ from glance_geo.core.replicas.model import (
 )
 from glance_geo.core.replicas.progress import Progress
 from glance_geo.core.transfer.stats import TransferStats
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import images as operations
 from glance_geo.operations.images import ImageReplicationStatus
 from glance_geo.replication.replicas.inventory import ChunkCountCache
@@ -41,6 +39,7 @@ from glance_geo.replication.replicas.reporter import (
     ReplicaReporter,
 )
 from tests.support.image_data.chunks import IMAGE
+from tests.support.records.stored_records import memory_store
 
 REQUIRED = Decision(True, True, 'geo_policy=everywhere')
 ALLOWED = Decision(False, True, 'geo_policy=on-demand')
@@ -180,7 +179,7 @@ def test_p9_a_failure_is_not_reported_on_every_retry():
 
 @pytest.fixture
 def records():
-    return RecordStore(MemoryBackend(), 'paris')
+    return memory_store('paris')
 
 
 def reported(records):

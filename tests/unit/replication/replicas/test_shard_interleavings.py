@@ -18,10 +18,9 @@ from glance_geo.core.placement import replica_set
 from glance_geo.core.placement.replica_set import ReplicaSet
 from glance_geo.core.placement.shards import Shard, sites_for_chunk
 from glance_geo.core.replicas.eviction import EvictionCandidate, EvictionKind
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.replicas import leases
 from tests.support.harness.interleaving import CachedRecords, every_order, step
+from tests.support.records.stored_records import memory_store
 from tests.unit.replication.replicas.test_eviction_interleavings import (
     IMAGE,
     MANIFEST,
@@ -171,7 +170,7 @@ def decided(each, *shard_sets):
     """
     views = []
     for sites in shard_sets:
-        records = RecordStore(MemoryBackend(), 'paris')
+        records = memory_store('paris')
         for site in SITES:
             records.update('site', site, lambda _: {'site': {'role': 'core'}})
         properties = {'geo_policy': 'spread', 'geo_replicas': str(each)}

@@ -15,12 +15,11 @@ from glance_geo.core.placement.shards import Shard, layout_id
 from glance_geo.core.records import fields
 from glance_geo.core.replicas import eviction, lookup
 from glance_geo.core.replicas.model import Replica
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import prefetch
 from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement.drain import ImageHandoff
 from glance_geo.replication.replicas import leases
+from tests.support.records.stored_records import memory_store
 from tests.unit.replication.replicas import test_shard_interleavings as orders
 from tests.unit.replication.replicas.test_eviction_interleavings import (
     IMAGE,
@@ -70,7 +69,7 @@ def test_p8_draining_site_grants_no_shard_lease():
     cluster = world(TWO)
     cluster.nodes['paris'].store.chunks = set(orders.CHUNKS)
     rennes = cluster.nodes['rennes'].log
-    own = RecordStore(MemoryBackend(), 'rennes')
+    own = memory_store('rennes')
     membership.set_leaving(own, 'rennes', True)
     rennes.states = own.states
     cluster.nodes['paris'].free()
@@ -116,7 +115,7 @@ def test_p8_draining_site_waits_for_leases_on_all_shards():
 def test_p8_nothing_is_freed_while_chunks_are_under_replicated(
     asked, is_enough
 ):
-    records = RecordStore(MemoryBackend(), 'paris')
+    records = memory_store('paris')
     properties = {'geo_policy': 'spread', **asked}
     uploads.record(records, 'paris', IMAGE, MANIFEST, 10, **properties)
     image_info = read_image_info(records.get('image', IMAGE))
@@ -182,7 +181,7 @@ def test_p8_spread_image_survives_a_site_loss_if_others_have_all_shards():
 
 
 def test_prefetch_at_a_shard_site_fetches_the_whole_image():
-    records = RecordStore(MemoryBackend(), 'paris')
+    records = memory_store('paris')
     properties = {'geo_policy': 'spread'}
     uploads.record(records, 'paris', IMAGE, MANIFEST, 10, **properties)
     document = replica_set.to_document(

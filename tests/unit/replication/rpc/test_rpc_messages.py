@@ -6,9 +6,8 @@ import pytest
 from benchlib import inprocess
 
 from glance_geo.core import errors
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.rpc import framing, local_messages, messages
+from tests.support.records.stored_records import memory_store
 
 NAME = bytes(32)
 BLOCK = {'image': 'i', 'manifest': NAME, 'number': 0}
@@ -87,7 +86,7 @@ def test_every_route_has_its_own_path_and_valid_types():
 def test_p7_a_caller_is_authorized_before_its_request_is_checked(
     caller, status
 ):
-    records = RecordStore(MemoryBackend(), 'paris')
+    records = memory_store('paris')
     server = inprocess.record_server('paris', records, ['rennes'])
     response = inprocess.deliver(
         server,

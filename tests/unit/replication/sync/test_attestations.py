@@ -5,8 +5,6 @@ import pytest
 
 from glance_geo.core import errors
 from glance_geo.core.records import fields
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.pki import ca
 from glance_geo.replication.pki.tls import Credentials
 from glance_geo.replication.rpc import framing
@@ -17,6 +15,7 @@ from glance_geo.replication.sync.attestation import (
     ClaimVerifier,
     LatestWrite,
 )
+from tests.support.records.stored_records import memory_store
 
 FIRST = 'rennes.1-0123456789ab'
 SECOND = 'rennes.2-0123456789ab'
@@ -41,7 +40,7 @@ def make(tmp_path_factory):
             name,
             *(str(keys / f) for f in ('ca.crt', 'site.crt', 'site.key')),
         )
-        records = RecordStore(MemoryBackend(), name)
+        records = memory_store(name)
         return Attestations(name, records, credentials)
 
     return create

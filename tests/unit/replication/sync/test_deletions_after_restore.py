@@ -10,10 +10,8 @@ from glance.common import exception
 
 from glance_geo.core.records import deletion_markers, lifetimes, validation
 from glance_geo.core.records.resolution import resolved_values
-from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.local_state import wall_ms
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
 from glance_geo.replication.sync import gc
 from tests.support.records.callers import ADMIN
@@ -31,7 +29,7 @@ from tests.support.records.deletions import (
     report_replica,
 )
 from tests.support.records.markers import ID
-from tests.support.records.stored_records import markers_of
+from tests.support.records.stored_records import markers_of, memory_store
 
 DAY_US = 86_400_000_000
 
@@ -243,7 +241,7 @@ def test_unfinished_task_expires_after_its_lifetime(sites):
 
 
 def test_task_marker_holds_only_its_expiry():
-    store = RecordStore(MemoryBackend(), 'paris')
+    store = memory_store('paris')
     task(store, ID, 1)
     record = store.get('task', ID)
     marker = deletion_markers.make_marker(record)

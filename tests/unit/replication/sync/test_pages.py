@@ -15,7 +15,6 @@ from benchlib.inprocess import record_server
 from glance_geo.core import errors
 from glance_geo.core.records.record import includes
 from glance_geo.db.backends import open_backend
-from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import index_terms
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.rpc import framing
@@ -25,7 +24,11 @@ from glance_geo.replication.sync.pull import pull as pull_records
 from tests.support.records import batched_audits, metadata_sites
 from tests.support.records.batched_audits import BATCH, Counting, Link, sites
 from tests.support.records.marked_pages import Marked
-from tests.support.records.stored_records import digest_of, markers_of
+from tests.support.records.stored_records import (
+    digest_of,
+    markers_of,
+    memory_store,
+)
 from tests.support.records.sync import pull
 from tests.support.servers import metadata_backends
 
@@ -88,7 +91,7 @@ def test_p4_paged_fetch_is_complete_and_resumes_after_failures(
 def test_p1_failed_fetch_changes_nothing(rng):
     """This holds however many pages arrived before the failure."""
     stores = sites(rng, 2)
-    new = RecordStore(MemoryBackend(), 'lyon')
+    new = memory_store('lyon')
     new.create('image', 'mine', lambda present: {'name': 'x'})
     before, begun = (digest_of(new), new.replication.vector()), []
     probe = Marked(stores[0])
@@ -184,7 +187,7 @@ def test_p4_gap_filled_between_pages_is_not_skipped(rng):
             paris.merge(record)  # as anti-entropy does
     for number in range(4 * BATCH):
         paris.create('task', f't{number}', lambda present: {'name': 'x'})
-    here = RecordStore(MemoryBackend(), 'rennes')
+    here = memory_store('rennes')
 
     class Meanwhile(Link):
         @contextlib.contextmanager
@@ -206,7 +209,7 @@ def test_p4_vector_covers_exactly_the_received_pages(rng):
     """
     for _ in range(5):
         stores = sites(rng, 3)
-        here = RecordStore(MemoryBackend(), 'lyon')
+        here = memory_store('lyon')
         while True:
             vector = here.replication.vector()
             have = {record.key: record for record in here.everything()}
@@ -233,7 +236,7 @@ def test_p4_unreadable_records_do_not_block_paging(rng):
         paris.backend._entries[key] = type(entry)(
             (b'',), entry.stamp, entry.token
         )
-    rennes = RecordStore(MemoryBackend(), 'rennes')
+    rennes = memory_store('rennes')
     notices = []
     pull_records(rennes, Link(paris), unsent=notices.append)
     assert len({notice.key for notice in notices}) == 3 * BATCH
@@ -242,7 +245,7 @@ def test_p4_unreadable_records_do_not_block_paging(rng):
 
 def test_p7_peer_that_repeats_a_page_is_rejected(rng):
     (paris,) = sites(rng, 1)
-    rennes = RecordStore(MemoryBackend(), 'rennes')
+    rennes = memory_store('rennes')
 
     class Again(Link):
         @contextlib.contextmanager
@@ -256,9 +259,7 @@ def test_p7_peer_that_repeats_a_page_is_rejected(rng):
 
 def test_p7_paging_terminates_for_a_dot_in_many_records():
     """No honest site reuses a dot, but paging must still terminate."""
-    harmful, paris = (
-        RecordStore(MemoryBackend(), name) for name in ('harmful', 'paris')
-    )
+    harmful, paris = (memory_store(name) for name in ('harmful', 'paris'))
     first = harmful.create('image', 'x', lambda present: {'name': 'x'})
     for number in range(500):
         paris.merge(dataclasses.replace(first, id=f'x{number}'))
@@ -276,7 +277,7 @@ def test_p4_pages_over_the_wire(rng):
     """The server identifies the new site and returns the cursor."""
     paris, rennes = sites(rng, 2)
     create_markers(paris, 2 * BATCH + 1)
-    new = RecordStore(MemoryBackend(), 'lyon')
+    new = memory_store('lyon')
     bootstrap.run(SystemClock(), new, connect(paris, new))
     assert digest_of(new) == digest_of(paris)
     assert len([*markers_of(new)]) > 2 * BATCH
@@ -285,7 +286,7 @@ def test_p4_pages_over_the_wire(rng):
 def test_p4_site_without_writes_pulls_all_pages(rng):
     """Its vector has an entry of 0 for itself."""
     paris, rennes = sites(rng, 2)
-    new = RecordStore(MemoryBackend(), 'lyon')
+    new = memory_store('lyon')
     assert 0 in new.replication.vector().values()
     pull_records(new, connect(paris, new))
     assert digest_of(new) == digest_of(paris)

@@ -15,9 +15,7 @@ from glance_geo.core.records.record import Creation, Record, Sibling
 from glance_geo.core.records.resolution import resolved_values
 from glance_geo.core.records.stability_rounds import Round
 from glance_geo.db import api
-from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records import index_terms
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import quarantine
 from glance_geo.replication.rpc import framing, messages
 from glance_geo.replication.rpc.messages import DigestRequest, DigestResponse
@@ -25,6 +23,7 @@ from glance_geo.replication.sync.pull import pull
 from tests.support.records import audits
 from tests.support.records.callers import ADMIN
 from tests.support.records.record_histories import histories
+from tests.support.records.stored_records import memory_store
 from tests.support.records.sync import Peer
 
 CREATION = Creation(1, 'lyon', 'n')
@@ -120,7 +119,7 @@ FRAMES = {
 
 @pytest.fixture
 def origin():
-    store = RecordStore(MemoryBackend(), 'paris')
+    store = memory_store('paris')
     for name in ('first', 'last'):
         store.create('image', name, lambda present: {'name': 'x'})
     return store
@@ -128,7 +127,7 @@ def origin():
 
 @pytest.mark.parametrize('name', FRAMES)
 def test_p4_bad_record_is_quarantined_and_blocks_no_other(name, origin):
-    local = RecordStore(MemoryBackend(), 'rennes')
+    local = memory_store('rennes')
     frame = FRAMES[name]
     peer_vector = {**origin.replication.vector(), 'lyon.1': 9}
     origin.replication.advance(peer_vector)
@@ -163,9 +162,7 @@ def test_p4_bad_record_is_quarantined_and_blocks_no_other(name, origin):
 
 
 def test_p4_valid_record_from_another_peer_clears_the_quarantine(origin):
-    local, third = (
-        RecordStore(MemoryBackend(), name) for name in ('rennes', 'nantes')
-    )
+    local, third = (memory_store(name) for name in ('rennes', 'nantes'))
     good = image(name='x', visibility='public')
     third.merge(good)
     third.replication.advance({'lyon.1': 3})
@@ -184,7 +181,7 @@ def test_a_peer_does_not_fill_the_disk(origin, monkeypatch):
     from glance_geo.db.records import quarantine
 
     monkeypatch.setattr(quarantine, '_MAXIMUM', 5)
-    local = RecordStore(MemoryBackend(), 'rennes')
+    local = memory_store('rennes')
     pull(
         local,
         Peer(
@@ -265,7 +262,7 @@ def test_p4_lost_write_causes_no_repeated_renewal(origin):
     """Regression test: a peer knew an old write that no record contains any
     more, and the site started a new incarnation at every pull.
     """
-    local = RecordStore(MemoryBackend(), 'rennes')
+    local = memory_store('rennes')
     origin.replication.advance({local.replication.incarnation: 5})
     local.rollbacks.renew_incarnation()
     pull(local, Peer(origin))
@@ -279,7 +276,7 @@ def test_p4_lost_write_causes_no_repeated_renewal(origin):
 
 
 def test_p4_an_absurd_claim_is_refused_and_renews_nothing(origin):
-    local = RecordStore(MemoryBackend(), 'rennes')
+    local = memory_store('rennes')
     name = local.replication.incarnation
     origin.replication.advance({name: (1 << 61)})
     with pytest.raises(errors.PeerMisbehaved, match='claims'):
@@ -292,7 +289,7 @@ def test_p4_write_during_a_pull_is_not_a_rollback(origin):
     """Regression test: a write that the peer learned of before it responded
     made the site start a new incarnation.
     """
-    local = RecordStore(MemoryBackend(), 'rennes')
+    local = memory_store('rennes')
     name = local.replication.incarnation
 
     def meanwhile(frames):
@@ -340,7 +337,7 @@ VECTORS = (
 def test_p7_vectors_are_validated(found, origin):
     with pytest.raises(errors.PeerMisbehaved):
         validation.parse_vector(found)
-    local = RecordStore(MemoryBackend(), 'rennes')
+    local = memory_store('rennes')
     before = local.replication.vector()
 
     class Wrong(Peer):
@@ -429,7 +426,7 @@ def test_p7_digests_buckets_and_keys_are_validated(origin):
 
 
 def test_p4_audit_accepts_only_requested_records(origin):
-    local = RecordStore(MemoryBackend(), 'rennes')
+    local = memory_store('rennes')
     peer = Peer(
         origin, lambda frames: [codec.encode(image(name='x')), *frames]
     )

@@ -9,14 +9,13 @@ import pytest
 from studylib.cloud import Cloud
 
 from glance_geo.core import errors
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.cluster import retirement
 from glance_geo.replication.cluster.peers import LivenessState
 from glance_geo.replication.sync.anti_entropy import PeerNotReady
 from glance_geo.replication.sync.gossip import PeerSyncs
 from glance_geo.replication.sync.peer_sync import MAX_EXCHANGES, PeerSync
 from tests.support.agents.peers import peer_table, sync_context
+from tests.support.records.stored_records import memory_store
 
 HANGING = [f'hanging-{number}' for number in range(500)]
 RESPONSIVE = [f'responsive-{number}' for number in range(40)]
@@ -35,7 +34,7 @@ class Exchanges:
         self.running = self.max_running = 0
         self._clock = runtime.clock
         monkeypatch.setattr(PeerSync, 'run_once', lambda sync: self._run(sync))
-        records = RecordStore(MemoryBackend(), 'paris')
+        records = memory_store('paris')
         peers = peer_table('paris', records, HANGING + RESPONSIVE, self._clock)
         self.syncs = PeerSyncs(sync_context(runtime, records, peers))
         for site, sync in self.syncs.items():
@@ -118,7 +117,7 @@ def test_a_scanning_peer_is_reachable_and_its_pull_is_retried(
 ):
     pull = mock.Mock(side_effect=[PeerNotReady('still scanning')] * 2 + [0])
     monkeypatch.setattr('glance_geo.replication.sync.peer_sync.pull', pull)
-    records = RecordStore(MemoryBackend(), 'paris')
+    records = memory_store('paris')
     peers = peer_table('paris', records, ['rennes'], runtime.clock)
     sync = PeerSync(sync_context(runtime, records, peers), peers['rennes'])
     sync.maintenance = mock.Mock(unfinished=False)
@@ -165,7 +164,7 @@ def test_p9_state_about_a_site_ends_with_its_retirement():
 
 
 def test_a_site_selects_a_core_site_in_every_turn(runtime, simulation):
-    records = RecordStore(MemoryBackend(), 'paris')
+    records = memory_store('paris')
     records.update('site', 's0', lambda present: {'site': {'role': 'core'}})
     names = [f's{number}' for number in range(39)]
     peers = peer_table('paris', records, names, runtime.clock)

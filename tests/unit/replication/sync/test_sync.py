@@ -9,12 +9,13 @@ from glance_geo.db.backends.memory import MemoryBackend
 from glance_geo.db.records.record_store import RecordStore
 from glance_geo.replication.sync.pull import pull
 from tests.support.attacks import mutations
+from tests.support.records.stored_records import memory_store
 from tests.support.records.sync import Peer
 
 
 @pytest.fixture
 def origin():
-    store = RecordStore(MemoryBackend(), 'paris')
+    store = memory_store('paris')
     store.create('image', 'i', lambda present: {'name': 'x'})
     return store
 
@@ -23,7 +24,7 @@ def test_p4_writes_of_an_old_incarnation_are_sent_once(origin):
     """Regression test from Redis: after a restart the vector lacked the old
     incarnation, so every pull resent its last writes.
     """
-    local = RecordStore(MemoryBackend(), 'rennes')
+    local = memory_store('rennes')
     old = origin.replication.incarnation
     origin.rollbacks.renew_incarnation()
     assert origin.replication.vector()[old] == 1
@@ -69,8 +70,8 @@ def newer_release(record, seen):
 
 
 def test_p4_a_newer_releases_record_is_kept_and_passed_on(origin, caplog):
-    local = RecordStore(MemoryBackend(), 'rennes')
-    third = RecordStore(MemoryBackend(), 'nantes')
+    local = memory_store('rennes')
+    third = memory_store('nantes')
     pull(local, Peer(origin))
     record = origin.get('image', 'i')
     newer = newer_release(record, {**record.context, 'lyon.1': 7})

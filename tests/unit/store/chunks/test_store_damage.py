@@ -13,8 +13,6 @@ from glance_geo.core.images.image_info import report_id
 from glance_geo.core.images.manifest import Extent, ManifestBuilder, name_of
 from glance_geo.core.records import replica_index
 from glance_geo.core.records.record import Record
-from glance_geo.db.backends.memory import MemoryBackend
-from glance_geo.db.records.record_store import RecordStore
 from glance_geo.operations import referenced_data
 from glance_geo.store.chunks import check, packs, rebuild, references, scrub
 from glance_geo.store.chunks.chunkstore import ChunkStore
@@ -37,6 +35,7 @@ from tests.support.image_data.packs import (
     problems,
     upload_as,
 )
+from tests.support.records.stored_records import memory_store
 
 store = chunks.store  # a fixture
 
@@ -173,7 +172,7 @@ def test_p1_index_is_rebuilt_from_the_packs(store, lost, tmp_path, rng):
 
 @pytest.fixture
 def records():
-    return RecordStore(MemoryBackend(), 'paris')
+    return memory_store('paris')
 
 
 def record_image(records, image, manifest, owner, home='paris'):
