@@ -53,7 +53,13 @@ def guarded(keys):
         server.stop()
 
 
-def with_files(url, **files):
+def with_files(url, client=None, **files):
+    """Return a URL that verifies the server.
+
+    :param client: path of the client's certificate and key, without suffix
+    """
+    if client:
+        files |= {'sslcert': f'{client}.crt', 'sslkey': f'{client}.key'}
     return url.update_query_dict(
         {
             'sslmode': 'verify-full',
@@ -79,13 +85,7 @@ def run_db_check(tmp_path, url):
 def test_p7_a_client_certificate_is_accepted(tmp_path, guarded, keys):
     client = keys.certificate.with_name('root')
     code, text = run_db_check(
-        tmp_path,
-        with_files(
-            guarded,
-            sslrootcert=keys.certificate,
-            sslcert=f'{client}.crt',
-            sslkey=f'{client}.key',
-        ),
+        tmp_path, with_files(guarded, client, sslrootcert=keys.certificate)
     )
     assert code == 2 and 'db sync' in text
 
@@ -104,13 +104,7 @@ def test_p7_a_client_certificate_of_another_ca_is_rejected(
 ):
     other = Authority(tmp_path / 'theirs').issue('root')
     code, text = run_db_check(
-        tmp_path,
-        with_files(
-            guarded,
-            sslrootcert=keys.certificate,
-            sslcert=f'{other}.crt',
-            sslkey=f'{other}.key',
-        ),
+        tmp_path, with_files(guarded, other, sslrootcert=keys.certificate)
     )
     assert code == 1 and 'sslcert' in text
 
@@ -119,13 +113,7 @@ def test_p7_a_server_of_another_authority_is_refused(tmp_path, guarded, keys):
     other = Authority(tmp_path / 'theirs')
     client = keys.certificate.with_name('root')
     code, text = run_db_check(
-        tmp_path,
-        with_files(
-            guarded,
-            sslrootcert=other.certificate,
-            sslcert=f'{client}.crt',
-            sslkey=f'{client}.key',
-        ),
+        tmp_path, with_files(guarded, client, sslrootcert=other.certificate)
     )
     assert code == 1 and 'check sslrootcert' in text
 

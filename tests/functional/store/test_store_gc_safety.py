@@ -48,10 +48,10 @@ store = chunks.store  # fixtures
 disk = disks.disk
 
 
-def part_at(store, image, stored, number=0):
-    """Return the pack file and position of a manifest segment."""
+def part_at(store, image, stored):
+    """Return the pack file and position of the first manifest segment."""
     view = store.view([image], stored.manifest)
-    name = view.manifest().segments[number].name
+    name = view.manifest().segments[0].name
     place = view.locate([name])[name]
     return (
         store.directory.packs / f'{store.index.pack_file(place.pack)}.pack',

@@ -6,10 +6,15 @@ import datetime
 import pytest
 from glance.db.sqlalchemy import api as stock_api
 from glance.db.sqlalchemy import models
-from hypothesis import Phase
+from hypothesis import HealthCheck, Phase
 from oslo_config import cfg
 from oslo_db import options as db_options
 
+SUPPRESSED = [
+    HealthCheck.too_slow,
+    HealthCheck.data_too_large,
+    HealthCheck.function_scoped_fixture,
+]
 # Shrinking would take minutes, because every example refills a database.
 PHASES = (Phase.explicit, Phase.reuse, Phase.generate)
 

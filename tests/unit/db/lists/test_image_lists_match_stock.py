@@ -7,7 +7,7 @@ import datetime
 
 import pytest
 from glance.common import exception
-from hypothesis import HealthCheck, example, given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from webob.multidict import MultiDict
 
@@ -15,15 +15,15 @@ from glance_geo.db import api
 from glance_geo.db.lists import planner
 from tests.support.records import stock_comparison
 from tests.support.records.callers import ADMIN, OWNERS, caller
-from tests.support.records.stock_comparison import PHASES, TIMES, clear
+from tests.support.records.stock_comparison import (
+    PHASES,
+    SUPPRESSED,
+    TIMES,
+    clear,
+)
 
 stock = stock_comparison.stock  # a fixture
 
-SUPPRESSED = [
-    HealthCheck.too_slow,
-    HealthCheck.data_too_large,
-    HealthCheck.function_scoped_fixture,
-]
 NAMES = (None, '', 'a', 'b', 'ab', 'a,b', 'a:b', '"q"', 'ä', 'x\0y', '5', '10')
 TAGS = ('red', 'r', 'e')
 SIZES = (None, 0, 5, 10, 2**40, 2**63 - 1)

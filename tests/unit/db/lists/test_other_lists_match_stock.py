@@ -7,7 +7,7 @@ import datetime
 
 from glance.common import exception
 from glance.db.sqlalchemy import models_metadef
-from hypothesis import HealthCheck, example, given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from oslo_db.exception import DBError, InvalidSortKey
 from webob.exc import HTTPException
@@ -16,15 +16,10 @@ from webob.multidict import MultiDict
 from glance_geo.db import api
 from tests.support.records import stock_comparison
 from tests.support.records.callers import ADMIN, OWNERS, caller
-from tests.support.records.stock_comparison import PHASES
+from tests.support.records.stock_comparison import PHASES, SUPPRESSED
 
 stock = stock_comparison.stock  # a fixture
 
-SUPPRESSED = [
-    HealthCheck.too_slow,
-    HealthCheck.data_too_large,
-    HealthCheck.function_scoped_fixture,
-]
 LATER = datetime.datetime(2126, 1, 1)
 
 tasks = st.fixed_dictionaries(

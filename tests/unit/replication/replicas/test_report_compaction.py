@@ -54,6 +54,10 @@ class Node:
     def publish_site(self, site, **fields):
         self.log.update('site', site, lambda present: {'site': fields})
 
+    def publish_reports(self, count):
+        for number in range(count):
+            self.telling.publish(make_report(number))
+
     def follow(self):
         vector = vectors.without_seals(self.log.replication.vector())
         reports = [
@@ -124,8 +128,7 @@ def test_few_reports_are_compacted_weekly(node, monkeypatch):
 def test_compaction_writes_few_pages_per_run(node, monkeypatch):
     monkeypatch.setattr(index_pages, '_PAGES_PER_RUN', 2)
     monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
-    for number in range(400):
-        node.telling.publish(make_report(number))
+    node.publish_reports(400)
     node.follow()
     node.gatherer.compact(node.cursor)
     assert sum(len(page) > 0 for page in node.pages) == 2
@@ -146,19 +149,16 @@ def test_partial_replicas_are_not_compacted(node):
 
 
 def test_compacted_replicas_are_not_reported_again(node):
-    for number in range(20):
-        node.telling.publish(make_report(number))
+    node.publish_reports(20)
     node.gather()
     again = Node(node.log)
-    for number in range(20):
-        again.telling.publish(make_report(number))
+    again.publish_reports(20)
     again.telling.withdraw(image(21))
     assert not again.singles
 
 
 def test_waiters_are_notified_of_compacted_replicas(node):
-    for number in range(20):
-        node.telling.publish(make_report(number))
+    node.publish_reports(20)
     reports = node.gather()
     assert {entry.image for entry in reports if entry.present_chunks} >= {
         image(number) for number in range(20)
@@ -248,8 +248,7 @@ def forget(store, monkeypatch):
 def test_many_short_lived_images_leave_few_pages(node, monkeypatch):
     monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 4)
     monkeypatch.setattr(report_compaction, 'MERGE_THRESHOLD', 3)
-    for number in range(60):
-        node.telling.publish(make_report(number))
+    node.publish_reports(60)
     node.gather()
     node.gather(everything=True)
     before = replicate_to(node, 'nantes')  # a backup
@@ -274,8 +273,7 @@ def test_many_short_lived_images_leave_few_pages(node, monkeypatch):
         )
     # After a restart, the pages are split again as needed.
     node = Node(node.log)
-    for number in range(60):
-        node.telling.publish(make_report(number))
+    node.publish_reports(60)
     node.gather(everything=True)
     node.gather(everything=True)
     assert len(node.pages) > 30 and not node.singles
@@ -284,8 +282,7 @@ def test_many_short_lived_images_leave_few_pages(node, monkeypatch):
 
 def test_interrupted_page_merge_loses_no_report(node, monkeypatch):
     monkeypatch.setattr(report_compaction, 'SPLIT_THRESHOLD', 30)
-    for number in range(40):
-        node.telling.publish(make_report(number))
+    node.publish_reports(40)
     node.gather(everything=True)
     node.gather(everything=True)
     assert len(node.pages) == 16
@@ -328,8 +325,7 @@ def test_reports_of_pruned_incarnations_are_compacted(node):
     """A site starts a new incarnation at each boot. Old incarnations are
     pruned from the vectors once all sites have their writes.
     """
-    for number in range(20):
-        node.telling.publish(make_report(number))
+    node.publish_reports(20)
     node.follow()
     order = topology.incarnation_order(node.log.replication.incarnation)
     node.gatherer.compact(Vector({topology.pruned_key('paris'): order}))
@@ -339,8 +335,7 @@ def test_reports_of_pruned_incarnations_are_compacted(node):
 
 
 def test_p9_pages_of_a_retired_site_are_deleted(node, monkeypatch):
-    for number in range(20):
-        node.telling.publish(make_report(number))
+    node.publish_reports(20)
     node.gather()
     node.telling.publish(make_report(20))
     rennes = replicate_to(node, 'rennes')
@@ -355,8 +350,7 @@ def test_p9_pages_of_a_retired_site_are_deleted(node, monkeypatch):
 
 def test_p8_withdrawal_affects_only_the_reporting_node(node):
     """Other nodes of the site may still hold the image."""
-    for number in range(20):
-        node.telling.publish(make_report(number))
+    node.publish_reports(20)
     node.gather()
     other = ReplicaReporter(SystemClock(), node.log, 'paris/second')
     other.publish(dataclasses.replace(make_report(1), node='paris/second'))
@@ -397,8 +391,7 @@ def test_p8_withdrawal_affects_only_the_reporting_node(node):
 
 @pytest.mark.long
 def test_agent_reports_a_hundred_thousand_images_in_few_records(node):
-    for number in range(100_000):
-        node.telling.publish(make_report(number))
+    node.publish_reports(100_000)
     node.gather()
     records = list(node.log.list('holding'))
     assert len(records) == 1 + 16 + 256 and not node.singles
