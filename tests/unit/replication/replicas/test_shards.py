@@ -20,6 +20,7 @@ from glance_geo.replication.cluster import membership
 from glance_geo.replication.placement.drain import ImageHandoff
 from glance_geo.replication.replicas import leases
 from tests.support.records.stored_records import memory_store
+from tests.unit.replication.replicas import test_eviction_interleavings
 from tests.unit.replication.replicas import test_shard_interleavings as orders
 from tests.unit.replication.replicas.test_eviction_interleavings import (
     IMAGE,
@@ -33,7 +34,8 @@ TWO = orders.BEFORE
 @pytest.fixture(autouse=True)
 def at_once(monkeypatch):
     """Disable the interleaving scheduler."""
-    monkeypatch.setattr(orders, 'step', lambda: None)
+    for module in (orders, test_eviction_interleavings):
+        monkeypatch.setattr(module, 'step', lambda: None)
 
 
 def world(*decisions, each=1):
