@@ -43,7 +43,7 @@ def is_tombstone(field: str, siblings: Siblings) -> bool:
     )
 
 
-def _status_fields(record: Record) -> set[str]:
+def membership_statuses(record: Record) -> set[str]:
     """Return the names of the status fields of a record's memberships."""
     return {
         f'{_STATUS_PREFIX}{value.data["id"]}'
@@ -71,7 +71,7 @@ def _field_tombstones(record: Record) -> Iterator[str]:
             yield field
         elif field.startswith(_STATUS_PREFIX):
             if status_fields is None:
-                status_fields = _status_fields(record)
+                status_fields = membership_statuses(record)
             if field not in status_fields:
                 yield field
 
@@ -112,7 +112,7 @@ def gc_changes(record: Record, stable: Mapping[str, int]) -> dict[str, Any]:
             if field not in obsolete
         },
     )
-    status_fields = _status_fields(remaining)
+    status_fields = membership_statuses(remaining)
     obsolete.update(
         field
         for field, siblings in remaining.fields.items()

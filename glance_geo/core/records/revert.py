@@ -14,12 +14,14 @@ from glance_geo.core.placement import defaults
 from glance_geo.core.records import (
     access,
     authority,
+    field_gc,
     image_fields,
     trash,
     uploads,
 )
 from glance_geo.core.records.families import (
     LOCATIONS,
+    MEMBER_STATUSES,
     PREFETCHES,
     PROPERTIES,
     TAGS,
@@ -169,6 +171,11 @@ class _Merge:
                 and self.change('updated_at').added
             )
             or _are_tombstones(removed)
+            # Garbage collection removes a status with its membership.
+            or (
+                MEMBER_STATUSES.has(name)
+                and name not in field_gc.membership_statuses(self._after)
+            )
         )
         return {version.signer.site for version in self._fresh} | {
             _site(dot)

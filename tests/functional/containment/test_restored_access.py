@@ -174,3 +174,20 @@ def test_p7_a_displaced_image_keeps_its_restrictions(make_cloud):
     cloud.heal()
     (conflict,) = cloud.wait_for(lambda: paris.run('conflicts', 'list'))
     assert_restricted(paris, conflict['id'], 'lille')
+
+
+def test_a_revert_does_not_restore_a_collected_member_status(sites):
+    cloud, paris, rennes, lyon = sites
+    image = lyon.images.create()
+    cloud.sync()
+    member = share(lyon, image, 'guest')
+    cloud.sync()
+    rennes.images.update(image, name='stolen')
+    cloud.sync()
+    cloud.remove(rennes)
+    paris.run('site', 'revert', 'rennes', '--since', '2000-01-01')
+    lyon.api.db.image_member_delete(lyon.images.context, member)
+    cloud.sleep(300)
+    settled = paris.records.get('image', image).context
+    cloud.sleep(200)
+    assert paris.records.get('image', image).context == settled
