@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Run the histories of some seeds, and print one line for each.
 
-The exit status is 1 if a history fails.
+The exit status is 1 if a history fails, or with --bugs, if no history detects
+one of the bugs.
 """
 
 import argparse
@@ -13,7 +14,7 @@ import sys
 import time
 import traceback
 
-from tests.model import history
+from tests.model import bugs, events, history
 from tests.model.known_faults import KNOWN_FAULTS
 
 # The tasks of killed agents are never freed, so workers are replaced.
@@ -32,9 +33,11 @@ def _parse_arguments():
     parser.add_argument(
         'seeds',
         metavar='SEEDS',
-        nargs='+',
+        nargs='*',
+        default=[history.REGULAR_SEEDS],
         type=_parse_seeds,
-        help='a seed, or an inclusive range such as 1-500',
+        help='a seed, or an inclusive range such as 1-500 (default: the '
+        'seeds of the regular tests)',
     )
     parser.add_argument(
         '--jobs', type=int, default=1, help='number of processes (default: 1)'
@@ -45,21 +48,50 @@ def _parse_arguments():
         help='print a short history that fails',
     )
     parser.add_argument(
+        '--bugs',
+        metavar='TEXT',
+        nargs='?',
+        const='',
+        help='inject each bug whose name contains TEXT, by default every bug, '
+        'and print the first seed that detects it',
+    )
+    parser.add_argument(
         '--log', action='store_true', help="print the agents' log"
     )
     return parser.parse_args()
 
 
 def _run(seed, shorten):
-    """Return whether a seed has failed, and the text to print."""
+    """Return whether a seed has failed, the text to print, and its events."""
     steps, started = history.generate(seed), time.process_time()
-    failure = history.failure_of(steps, KNOWN_FAULTS)
+    with events.counted() as counts:
+        failure = history.failure_of(steps, KNOWN_FAULTS)
     outcome = repr(failure) if failure else 'passed'
     text = f'{seed} {outcome} ({time.process_time() - started:.1f} s)'
     if failure and shorten:
         text += '\n' + ''.join(traceback.format_exception(failure))
         text += str(history.shorten(steps, failure, KNOWN_FAULTS))
-    return bool(failure), text
+    return bool(failure), text, counts
+
+
+def _find(bug, seeds):
+    """Return the first seed that detects a bug or None, and a line of text."""
+    with bugs.injected(bug):
+        for seed in seeds:
+            steps = history.generate(seed)
+            if failure := history.failure_of(steps, KNOWN_FAULTS):
+                return seed, f'{bug}: seed {seed}, {history.kind_of(failure)}'
+    return None, f'{bug}: NOT DETECTED'
+
+
+def _print_all(function, items, jobs, items_per_worker):
+    """Yield the results of parallel calls, and print the text of each."""
+    with multiprocessing.get_context('fork').Pool(
+        jobs, maxtasksperchild=items_per_worker
+    ) as pool:
+        for result in pool.imap_unordered(function, items):
+            print(result[1], flush=True)
+            yield result
 
 
 def main():
@@ -69,15 +101,21 @@ def main():
     # The garbage collector need not scan Glance's modules again and again.
     gc.freeze()
     gc.set_threshold(50_000)
-    run, failures = functools.partial(_run, shorten=arguments.shorten), 0
-    with multiprocessing.get_context('fork').Pool(
-        arguments.jobs, maxtasksperchild=_SEEDS_PER_WORKER
-    ) as pool:
-        for has_failed, text in pool.imap_unordered(run, seeds):
-            print(text, flush=True)
-            failures += has_failed
-    print(f'{failures} of {len(seeds)} histories failed.')
-    return int(failures > 0)
+    if arguments.bugs is not None:
+        names = [name for name in bugs.BUGS if arguments.bugs in name]
+        find = functools.partial(_find, seeds=seeds)
+        found = [
+            seed for seed, _ in _print_all(find, names, arguments.jobs, 1)
+        ]
+        print(f'{found.count(None)} of {len(found)} bugs were not detected.')
+        return int(None in found)
+    run = functools.partial(_run, shorten=arguments.shorten)
+    failed, _, counters = zip(
+        *_print_all(run, seeds, arguments.jobs, _SEEDS_PER_WORKER), strict=True
+    )
+    print(events.describe(counters))
+    print(f'{sum(failed)} of {len(seeds)} histories failed.')
+    return int(any(failed))
 
 
 if __name__ == '__main__':

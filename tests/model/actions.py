@@ -10,35 +10,45 @@ on.
 
 import contextlib
 import dataclasses
+import datetime
 import hashlib
 import itertools
+import time
 
 from geolab import uploads
 
+from glance_geo.core import errors
 from glance_geo.core.records.uploads import completed_at
 from glance_geo.core.roles import Role
 from glance_geo.core.topology import node_name
 from glance_geo.operations.adoption.cleanup import OldCopyDeleter
 from glance_geo.operations.adoption.copier import ImageCopier
 from glance_geo.operations.adoption.verification import GeoStore
-from tests.model import merging
+from tests.model import disks, merging
 from tests.model.disks import refuses_to_start, unmounted
-from tests.model.health import HealthCheck
+from tests.model.health import DETECTION_SECONDS, HealthCheck
 from tests.model.ledger import (
     PLACEMENT,
+    TRASH_SECONDS,
     Image,
     Write,
+    is_deactivated,
     retired_at,
     shown_at,
     values_at,
 )
 from tests.model.thief import Thief
 from tests.support.cloud.images import RequestFailed
+from tests.support.records.damage import damage
 from tests.support.sites.migrations import Files
 
 _DAY = 86_400
 _LONG_JUMPS = (31 * _DAY, -400 * _DAY)
+# Backups and the undo log expire after 30 days, which the ledger ignores.
+_MAX_SKIPPED_SECONDS = 20 * _DAY
 _MIN_SITES = 2
+# The distance between the labels of the images that one step creates.
+_EXTRA_LABELS = 1000
 # The time after which an operator interrupts a command that waits.
 _COMMAND_SECONDS = 120
 # An eviction that has its lease goes ahead, even if the lease's node is lost.
@@ -48,7 +58,7 @@ _FAST_LINK = 12e6
 # Bytes per second at which a download takes many seconds.
 _SLOW_LINK = 20e3
 # Bytes of an image, from one chunk to several.
-_SIZES = (200_000, 20_000, 50_000, 100_000, 300_000, 400_000)
+_SIZES = (200_000, 20_000, 100_000, 300_000, 300_000, 400_000)
 
 WEIGHTS = {}
 """The relative frequency of each action, by name."""
@@ -71,7 +81,7 @@ def action(weight, needs_image=False, needs_trust=False, is_fault=False):
             if needs_trust and self._ledger.has_thief:
                 return
             if image or not needs_image:
-                with contextlib.suppress(RequestFailed):
+                with self._refusals():
                     method(self, node, image, rng)
 
         WEIGHTS[method.__name__] = weight
@@ -87,7 +97,7 @@ class Actions:
 
     :ivar label: the label of an image that the current step creates
     :ivar pending: the future of each concurrent request, which yields image
-        data or None, and the image
+        data or None, the image, and the slice of its data
     :ivar edits: the acknowledged edits that the merge rules apply to
     """
 
@@ -98,9 +108,19 @@ class Actions:
         self._cloud, self._ledger = cloud, ledger
         self._require = ledger.require
         self._backups = {}
-        self._full, self._resumed = set(), set()
+        self._resumed = set()
         self._retained = {}
         self._thief = None
+
+    @contextlib.contextmanager
+    def _refusals(self):
+        """Let the cloud refuse a request, unless it reports a bug."""
+        try:
+            yield
+        except RequestFailed as error:
+            self._require(
+                error.status != 500, 'P9: errors are explained', error
+            )
 
     def _site(self, node):
         return [other for other in self._cloud if other.site == node.site]
@@ -147,10 +167,21 @@ class Actions:
         }
         return placements[rng.pick('placement', ('on demand', *placements))]
 
-    def _create(self, node, **values):
+    def _create(self, node, owner='demo', **values):
         name = f'image-{self.label}'
-        id = node.images.create(name=name, **values)
-        image = Image(id, self.label, node.site, zone=values.get('geo_zones'))
+        try:
+            id = node.images.of(owner, True).create(name=name, **values)
+        except RequestFailed as error:
+            self._require(
+                error.status != 503
+                or node.records.replication.stale_reason
+                or node.site in retired_at(node),
+                'P3: a site creates images on its own',
+                (node, error),
+            )
+            raise
+        image = Image(id, self.label, node.site, owner)
+        image.zone = values.get('geo_zones')
         image.writes.append(Write('name', name, node))
         return self._ledger.add(node, image)
 
@@ -198,15 +229,27 @@ class Actions:
         """Create an image. One in five stays queued, as a snapshot does."""
         placement = self._placement(node, rng)
         is_protected = rng.one_in('protected', 4)
-        image = self._create(node, protected=is_protected, **placement)
+        owner = merging.GUEST if rng.one_in('by_guest', 5) else 'demo'
+        image = self._create(node, owner, protected=is_protected, **placement)
         if not rng.one_in('queued', 5):
             self.upload(node, image, rng)
 
+    def _new_data(self, node, rng):
+        """Return random data, or an update of an image that a node stores."""
+        data = rng.randbytes(rng.pick('size', _SIZES))
+        bases = [each.data for each in self._ledger if each.chunks_at([node])]
+        if bases and rng.pick('is_update', (False, True, True)):
+            return _updated(rng.choice(bases), 150_000, rng)
+        return data
+
     @action(2, needs_image=True)
     def upload(self, node, image, rng):
-        data = rng.randbytes(rng.pick('size', _SIZES))
+        self._upload(node, image, self._new_data(node, rng))
+
+    def _upload(self, node, image, data):
+        self._ledger.record_demand(node, len(data))
         with self._changing(node, image):
-            node.images.upload(image.id, data)
+            node.images.of(image.owner, True).upload(image.id, data)
         if image.data is None or image.is_uncertain:
             image.record_upload(node, data)
         elif self._require(
@@ -225,9 +268,62 @@ class Actions:
     @action(5, needs_image=True)
     def read(self, node, image, rng):
         """Download an image at up to three nodes, while other steps go on."""
+        part = slice(0, None)
+        if image.data and rng.one_in('range', 3):
+            part = slice(*sorted(rng.sample(range(len(image.data) + 1), 2)))
         for reader in (node, *rng.choices(self._ledger.honest, k=2)):
-            read = self._cloud.background(_download, reader, image)
-            self.pending.append((read, image))
+            self._start_read(reader, image, part)
+
+    def _start_read(self, node, image, part=slice(0, None)):
+        read = self._cloud.background(self._download, node, image, part)
+        self.pending.append((read, image, part))
+
+    def _download(self, node, image, part):
+        was_local = image.data and image.is_stored_at([node])
+        length = part.stop and part.stop - part.start
+        # The request never ends if the node is killed.
+        with contextlib.suppress(TimeoutError):
+            try:
+                return node.images.download(image.id, part.start, length)
+            except RequestFailed as error:
+                self._require(
+                    error.status != 503
+                    or not (was_local and image.is_stored_at([node]))
+                    or len(self._ledger.uploads_to(image)) > 1
+                    or image.is_uncertain,
+                    'P3: a node serves the images that it stores',
+                    (node, image, error),
+                )
+
+    @action(1)
+    def read_through_core(self, node, _, rng):
+        """Read a new image at a site that cannot reach its only replica."""
+        edges = [n for n in self._others(node) if n.role is Role.EDGE]
+        if reader := rng.pick_node('reader', edges or self._others(node)):
+            self._cloud.cut(node, reader)
+            self.upload(node, image := self._create(node), rng)
+            self._cloud.sleep(2)
+            self._start_read(reader, image)
+            self._cloud.sleep(20)
+
+    @action(1.5)
+    def distribute_update(self, node, _, rng):
+        """Prefetch an image, and then a version that changes every chunk."""
+        site = rng.pick_node('site', self._others(node)).site
+        # Only an image of at least 1 MiB is sent as a delta.
+        is_large = rng.one_in('is_large', 3)
+        data = rng.randbytes(1_100_000 if is_large else 100_000)
+        for _ in range(2):
+            data = _updated(data, 5_000, rng)
+            self._upload(node, image := self._create(node), data)
+            self._cloud.sleep(5)
+            self._succeeds(node, 'prefetch', image.id, '--sites', site)
+            self._cloud.sleep(5)
+            self.label += _EXTRA_LABELS
+
+    @action(2, needs_image=True)
+    def act_as_guest(self, node, image, rng):
+        merging.check_access(self._ledger, node, image)
 
     @action(3, needs_image=True)
     def place(self, node, image, rng):
@@ -251,16 +347,17 @@ class Actions:
 
     @action(5, needs_image=True)
     def delete(self, node, image, rng):
-        was_active = node.images.show(image.id).status == 'active'
+        status = node.images.show(image.id).status
         node.images.delete(image.id)
         if not image.deleted_by:
-            image.is_in_trash = was_active
+            image.is_in_trash = status in ('active', 'deactivated')
+            image.deleted_at = self._cloud.environment.clock.skipped
         image.deleted_by.append(node)
-        self._excuse_early_purges()
+        self._ledger.excuse_early_purges()
 
-    @action(2, needs_image=True)
+    @action(4, needs_image=True)
     def edit(self, node, image, rng):
-        """Change an attribute, a property, a tag or a member."""
+        """Change an attribute, a property, a tag, a member or the status."""
         field = rng.pick('field', list(merging.FIELDS))
         value = rng.pick('value', merging.FIELDS[field])
         self.edits.edit(node, image, field, value)
@@ -310,8 +407,21 @@ class Actions:
 
         for each in filter(_is_running, self._ledger.honest):
             self.pending.append(
-                (self._cloud.background(evict_at, each), image)
+                (self._cloud.background(evict_at, each), image, None)
             )
+
+    @action(2, needs_trust=True)
+    def evict_while_disconnected(self, node, _, rng):
+        with self._disconnected(node):
+            self._cloud.sleep(_EVICTION_SECONDS)
+            for image in self._ledger:
+                if image.must_be_stored and image.is_stored_at([node]):
+                    self._succeeds(node, 'image', 'evict', image.id)
+                    self._require(
+                        image.is_stored_at(self._site(node)),
+                        'P8: a disconnected site keeps its data',
+                        (node, image),
+                    )
 
     @action(1, needs_image=True)
     def prefetch(self, node, image, rng):
@@ -341,6 +451,13 @@ class Actions:
         restored.data_id, restored.deleted_by = image.data_id, []
         self._end_trash_period(image)
         restored.is_in_trash = False
+        shown, _ = merging.read(node, id)
+        self._require(
+            shown['visibility'] == 'private'
+            and (shown['deactivated'] or not is_deactivated(node, image)),
+            'P7: a restore never widens access',
+            (image, shown),
+        )
         restored.is_destroyed = not self._require(
             image.is_stored_at(self._ledger.honest)
             or self._ledger.has_thief
@@ -379,7 +496,7 @@ class Actions:
                 {'url': f'file://{file}', 'metadata': {}, 'status': 'active'}
             ],
         }
-        if node in self._full or records.replication.stale_reason:
+        if node in self._ledger.limited or records.replication.stale_reason:
             return
         id = api.db.image_create(node.images.context, values)['id']
         parts = records, Files(), GeoStore('geo', node.store, False)
@@ -464,25 +581,25 @@ class Actions:
             self._resumed.add(node)
             self.upload(node, image, rng)
 
+    def _await_recovery(self, nodes):
+        """Repair all faults, and wait until some nodes accept writes."""
+        self.heal(None, None, None)
+        self._cloud.wait_for(
+            lambda: not any(n.records.replication.stale_reason for n in nodes),
+            SETTLE_SECONDS,
+        )
+
     def _replace_disk(self, node, rng):
         shares_metadata = _has_server(node)
         if not (shares_metadata or node in self._backups):
-            self.heal(node, None, rng)
             # A site that is catching up cannot be copied.
-            self._cloud.wait_for(
-                lambda: (
-                    not any(
-                        other.records.replication.stale_reason
-                        for other in self._others(node)
-                    )
-                ),
-                SETTLE_SECONDS,
-            )
+            self._await_recovery(self._others(node))
         survivors = [other for other in self._cloud if other is not node]
         if not shares_metadata:
             self._ledger.record_lost_metadata(node, survivors)
             self._ledger.restored.add(node)
         node.lose_disk()
+        self._lift_limit(node)
         self._cloud.sleep(_EVICTION_SECONDS)
         self._ledger.record_lost_data(survivors)
         if node in self._backups:
@@ -563,7 +680,7 @@ class Actions:
     def heal_and_leave(self, node, _, rng):
         if not self._may_go(node):
             return
-        self.heal(node, None, rng)
+        self.heal_and_enlarge()
         self._cloud.sleep(10)
         if not all(self._may_move(node, image) for image in self._ledger):
             return
@@ -753,6 +870,45 @@ class Actions:
             problem = self._revert_problem(core.attempt(*words))
         self._require(not problem, 'P10: a revert succeeds', problem)
 
+    @action(1.5, needs_trust=True)
+    def revert_mistake(self, node, _, rng):
+        """Revert one request at an honest edge site, and keep the site."""
+        edges = [n for n in self._cloud if n.role is Role.EDGE]
+        edge = rng.pick_node('edge', edges)
+        self._await_recovery(self._cloud)
+        if not edge:
+            return
+        core = self._core(edge, rng)
+        image = self._create(core)
+        mistake = rng.pick('mistake', ('upload', 'rename', 'delete'))
+        if mistake != 'upload':
+            self.upload(core, image, rng)
+        self._sync()
+        before, since = shown_at(core, image), time.time()
+        if mistake == 'upload':
+            self._ledger.record_demand(edge, 20_000)
+            edge.images.upload(image.id, rng.randbytes(20_000))
+        elif mistake == 'rename':
+            edge.images.update(image.id, name='mistake')
+        else:
+            edge.images.delete(image.id)
+        self._sync()
+        since = datetime.datetime.fromtimestamp(since, datetime.UTC)
+        words = 'site', 'revert', edge.site, '--keep-site', '--since', since
+        result = core.attempt(*words)
+        self._sync()
+        if not self._require(
+            all(shown_at(each, image) == before for each in self._cloud)
+            and not result.status,
+            'P10: all sites accept a revert',
+            (image, result.messages),
+        ):
+            image.is_uncertain = True
+
+    def _sync(self):
+        self._cloud.sleep(5)
+        self._cloud.sync(seconds=SETTLE_SECONDS)
+
     def _revert_problem(self, result):
         """Return an error of ``site revert`` that no fault explains."""
         if result.output is None:
@@ -820,34 +976,159 @@ class Actions:
             with unmounted(node.data / 'chunks'):
                 HealthCheck(self._cloud, self._ledger).check_writes(node)
                 if image:
-                    _download(node, image)
+                    with contextlib.suppress(RequestFailed):
+                        node.images.download(image.id)
             HealthCheck(self._cloud, self._ledger).check_writes()
 
-    @action(0.5)
+    @action(1)
     def boot_without_disk(self, node, _, rng):
-        """Start a node before its chunk disk is mounted, and again after."""
+        """Start a node before its data disk is mounted, and again after."""
         node.kill()
-        with unmounted(node.data / 'chunks'):
-            self._require(
-                refuses_to_start(node), 'rule 11: a node needs its disk', node
-            )
+        with unmounted(node.data / rng.pick('directory', ('chunks', ''))):
+            if not refuses_to_start(node):
+                self._cloud.sleep(20)
+                with contextlib.suppress(RequestFailed):
+                    node.images.create(b'lost')
+                    self._require(
+                        False, 'rule 11: a node needs its disk', node
+                    )
+                node.kill()
         node.restart()
 
-    @action(1, is_fault=True)
+    @action(2, is_fault=True)
     def fill_disk(self, node, _, rng):
-        self._full.add(node)
-        self._excuse_early_purges()
-        node.restart(geo_store_size_limit=1)
+        """Limit a store to 1 MiB, and read all images at its node."""
+        if node not in self._ledger.limited:
+            node.restart(geo_store_size_limit=1)
+            self._ledger.limited.add(node)
+        for image in self._ledger if node in self._ledger.honest else ():
+            self._start_read(node, image)
+            self._cloud.sleep(0.5)
 
-    def _excuse_early_purges(self):
-        """A full node may purge what its site or a core site has deleted."""
-        sites = {node.site for node in self._full}
+    @action(1.5, needs_image=True, needs_trust=True)
+    def overfill(self, node, image, rng):
+        """Fill the store that received an image with trash, and upload."""
+        uploaders = (n for n in self._cloud if n.site == image.uploader)
+        node = next(filter(_is_running, uploaders), node)
+        self.fill_disk(node, image, rng)
+        self._upload(
+            node, large := self._create(node), rng.randbytes(1_100_000)
+        )
+        self.delete(node, large, rng)
+        self.label += _EXTRA_LABELS
+        self.create(node, None, rng)
+
+    def _lift_limit(self, node):
+        node.configure(geo_store_size_limit=None)
+        self._ledger.limited.discard(node)
+        self._ledger.crowded.discard(node)
+
+    @action(2, needs_image=True, needs_trust=True)
+    def corrupt_chunk(self, node, image, rng):
+        """Damage a stopped node's replica, use it, and check the store."""
+        holders = [
+            each
+            for each in self._cloud
+            if image.data and image.is_stored_at([each])
+        ]
+        if not holders:
+            return
+        # Other nodes can evict their replicas, and so rely on the uploader's.
+        holders.sort(key=lambda each: each.site != image.uploader)
+        node = rng.pick_node('holder', [holders[0], *holders])
+        node.kill()
+        self._cloud.sleep(_EVICTION_SECONDS)
+        part = image.data[rng.randrange(len(image.data) - 100) :]
+        for pack in node.store.pack_files():
+            pack.write_bytes(disks.overwrite(pack.read_bytes(), part, node))
+        for each in (*self._ledger, *self._ledger.second_uploads):
+            each.suspects = each.chunks
+        self._ledger.record_lost_data(self._cloud)
+        node.start()
+        getattr(self, rng.pick('use', ('read', 'evict')))(node, image, rng)
+        self._cloud.sleep(_EVICTION_SECONDS)
+        node.attempt('store', 'check', '--read-data', '100%')
+
+    @action(2, needs_image=True)
+    def corrupt_blocks(self, node, image, rng):
+        """Read an image while half of the blocks arrive damaged."""
+
+        def corrupt(body):
+            if len(body) < 1000 or rng.random() < 0.5:
+                return body
+            return disks.overwrite(body, body[len(body) // 2 :], 'a link')
+
+        for each in self._cloud:
+            each.tamper['/v1/block'] = corrupt
+        for reader in self._ledger.honest:
+            self._start_read(reader, image)
+        self._cloud.sleep(5)
+        for each in self._cloud:
+            each.tamper.pop('/v1/block')
+
+    @action(1, needs_image=True, needs_trust=True)
+    def corrupt_record(self, node, image, rng):
+        """Damage a record that all sites have, and repair it by an audit."""
+        self._await_recovery(self._cloud)
+        self._sync()
+        if not shown_at(node, image):
+            return
+        how = rng.pick('damage', ('cut short', 'one bit', 'zeros', 'no map'))
+        damage(node.records, f'image/{image.id}', how)
+        with self._refusals():
+            node.images.show(image.id)
+        if rng.one_in('collects_garbage', 2):
+            node.attempt('store', 'gc')
+        self._cloud.wait_for(
+            lambda: _is_readable(node, image) or node.attempt('check').status,
+            DETECTION_SECONDS,
+        )
+        self._cloud.wait_for(
+            lambda: node.attempt('audit') and _is_readable(node, image)
+        )
+
+    @action(1.5, needs_image=True, needs_trust=True)
+    def fail_over(self, node, image, rng):
+        """Lose a host with a site's database, and promote a lagging copy."""
+        nodes = [n for n in self._cloud if _has_server(n)]
+        if len(nodes) < 2:
+            return
+        victim = rng.pick_node('victim', nodes)
+        survivors = [each for each in nodes if each is not victim]
+        # Nodes that keep running see the writes that the copy lacks.
+        for each in survivors if rng.one_in('unnoticed', 2) else ():
+            each.kill()
+        with disks.lagging_standby(victim.records.backend):
+            self.rename(victim, image, rng)
+            self._cloud.sleep(rng.pick('lag', (2, 2, 0.01)))
+            self._ledger.record_lost_metadata(victim, self._others(victim))
+            self._ledger.restored.update(nodes)
+            victim.kill()
+        # Sites must also recover if the backend does not notice a failover.
+        if not rng.one_in('keeps_generation', 2):
+            survivors[0].records.backend.renew_generation()
+        self._update(survivors[0], image, kernel_id=f'kernel-{self.label}')
+
+    @action(3, needs_trust=True)
+    def skip_time(self, node, _, rng):
+        """Let hours or days pass."""
+        seconds = 3600 * rng.pick('hours', (8, 50, 160, 170))
+        if self._cloud.environment.clock.skipped < _MAX_SKIPPED_SECONDS:
+            self.skip(seconds)
+
+    def skip(self, seconds):
+        """Let a long time pass at once, and run the periodic cleanup."""
+        self._cloud.skip(seconds)
+        clock = self._cloud.environment.clock
         for image in self._ledger:
-            if sites and any(
-                node.role is Role.CORE or node.site in sites
-                for node in image.deleted_by
-            ):
-                image.is_in_trash = False
+            age = clock.skipped - image.deleted_at + clock.now
+            image.is_in_trash &= age < TRASH_SECONDS
+        self._collect_garbage(self._cloud)
+
+    def _collect_garbage(self, nodes):
+        self._cloud.sleep(65)  # Agents cache the time for a minute.
+        for node in filter(_is_running, nodes):
+            self._succeeds(node, 'store', 'gc')
 
     @action(1, is_fault=True)
     def jump_clock(self, node, _, rng):
@@ -855,27 +1136,33 @@ class Actions:
         errors = (20, -20, 3600, -3600, *2 * _LONG_JUMPS)
         node.clock_error = rng.pick('seconds', errors)
         if node.clock_error > _DAY:
-            self._cloud.sleep(65)  # Agents cache the time for a minute.
-            self._succeeds(node, 'store', 'gc')
+            self._collect_garbage([node])
 
     @action(5, is_fault=True)
     def heal(self, node, _, rng):
-        """Repair all links, clocks and disks, and resume all work."""
+        """Repair all links and clocks, and resume all work."""
         self._cloud.heal()
         self._cloud.environment.network.bytes_per_second = _FAST_LINK
         for node in self._cloud:
             node.clock_error = 0
             node.resume()
         for node in self._cloud:
-            if node.agent is None or node in self._full:
-                node.restart(geo_store_size_limit=None)
-        self._full.clear()
+            if node.agent is None:
+                node.restart()
         # An operator does not think of the pauses of deleted subjects.
         for node in self._cloud:
             for pause in node.status().transfers.paused:
                 if pause.name not in self._removed_at(node):
                     option = f'--{pause.kind}={pause.name}'
                     node.attempt('transfer', 'resume', option)
+
+    def heal_and_enlarge(self):
+        """Repair all faults, and give every store enough space."""
+        for node in self._cloud:
+            if node in self._ledger.limited:
+                node.stop()
+                self._lift_limit(node)
+        self.heal(None, None, None)
 
     def _removed_at(self, node):
         """Return the sites and images that a node knows to be removed."""
@@ -886,10 +1173,17 @@ class Actions:
         }
 
 
-def _download(node, image):
-    # The request never ends if the node is killed.
-    with contextlib.suppress(RequestFailed, TimeoutError):
-        return node.images.download(image.id)
+def _updated(data, distance, rng):
+    """Return data with small changes at some distance in bytes."""
+    data = bytearray(data)
+    for offset in range(rng.randrange(100), len(data) - 8, distance):
+        data[offset : offset + 8] = rng.randbytes(8)
+    return bytes(data)
+
+
+def _is_readable(node, image):
+    with contextlib.suppress(errors.RecordCorrupt):
+        return shown_at(node, image)
 
 
 def _uploaded_at(node, image):

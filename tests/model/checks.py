@@ -1,18 +1,26 @@
 # SPDX-License-Identifier: Apache-2.0
 """Compares a cloud with the ledger: after each step, and after healing."""
 
+import collections
+import contextlib
 import functools
 
 from glance_geo.core.images.image_info import read_image_info
 from glance_geo.core.records import digests
 from glance_geo.core.roles import Role
 from glance_geo.replication.monitoring import metrics
-from tests.model import merging, thief
+from tests.model import disks, merging, thief
 from tests.model.actions import SETTLE_SECONDS
-from tests.model.ledger import ATTRIBUTES, shown_at, values_at
+from tests.model.ledger import ATTRIBUTES, TRASH_SECONDS, shown_at, values_at
 from tests.support.cloud.images import RequestFailed
 
+TRANSFER_RATE = 200_000
+"""Each node's bandwidth limit, in bytes per second."""
 _QUIET_SECONDS = 60
+# Longer than the simulated time of any history, apart from the skipped time.
+_MARGIN_SECONDS = 4 * 3600
+# An allowance for manifests, and for the metadata that shares the links.
+_OVERHEAD_BYTES = 30_000
 # Requests that an idle cloud makes, to detect changes and failures.
 _IDLE_ROUTES = {
     '/v1/records',
@@ -58,6 +66,7 @@ class Checks:
     def after_step(self):
         """Check what must hold at every instant, even during faults."""
         honest = self._ledger.honest
+        self._ledger.excuse_early_purges()
         for image in self._ledger:
             self._require(
                 not image.must_be_stored or image.is_stored_at(honest),
@@ -79,17 +88,24 @@ class Checks:
                 'P7: data stays in its zone',
                 image,
             )
-        for read, image in self._actions.pending:
+        for read, image, part in self._actions.pending:
+            uploads = self._ledger.uploads_to(image)
             self._require(
                 not read.done()
-                or read.result() in (None, *self._uploads_to(image))
+                or read.result() is None
+                or any(read.result() == one.data[part] for one in uploads)
                 or image.is_uncertain,
                 'P2: a download has the original bytes',
                 image,
             )
-
-    def _uploads_to(self, image):
-        return [upload.data for upload in self._ledger.uploads_to(image)]
+        for node in honest:
+            for pack in node.store.pack_files():
+                data = pack.read_bytes().replace(disks.marker(node), b'')
+                self._require(
+                    disks.MARKER not in data,
+                    'P2: a node stores no corrupt chunk that it receives',
+                    node,
+                )
 
     def _is_deleted_by_thief(self, image):
         return self._ledger.stolen and any(
@@ -104,7 +120,7 @@ class Checks:
             return
         self._require(
             shown['hash'] in (None, *image.hashes)
-            or len(self._uploads_to(image)) > 1,
+            or len(self._ledger.uploads_to(image)) > 1,
             'P10: the data of an image is never replaced',
             (node, image),
         )
@@ -115,7 +131,7 @@ class Checks:
             (node, shown, image),
         )
 
-    def after_healing(self):
+    def after_healing(self, trash_expires):
         """Check the outcome of a history, once all faults are repaired."""
         self._eventually(
             'P4: all sites show the same metadata', self._divergence
@@ -132,9 +148,13 @@ class Checks:
         for node in self._cloud:
             self._actions.edits.check(node)
             merging.check_namespaces(self._ledger, node)
+        for image in self._ledger:
+            with contextlib.suppress(RequestFailed):
+                merging.check_access(self._ledger, self._core, image)
         self._review_quarantine()
         self._eventually('P8: garbage collection runs', self._blocked_stores)
         self._restore_trash()
+        self._reactivate()
         self._clean_up_after_faults()
         self._eventually(
             'P4: all sites show the same metadata', self._divergence
@@ -149,7 +169,7 @@ class Checks:
         self._eventually('P9: a repaired cloud is healthy', self._alerts)
         self._eventually('an idle cloud is quiet', self._activity)
         self._eventually('an upload outlives its site', self._refused_uploads)
-        self._delete_everything()
+        self._delete_everything(trash_expires)
         self._eventually('P8: deleted data is freed', self._leftovers)
 
     def _eventually(self, rule, find_problems):
@@ -286,7 +306,7 @@ class Checks:
                     'no honest site is reported as compromised',
                     (node, row),
                 )
-                if is_theft or row['kind'] in ('undone', 'unauthorized'):
+                if is_theft or row['kind'] in ('undone', 'damaged'):
                     node.run('quarantine', 'discard', row['id'])
 
     # -- image data -------------------------------------------------------
@@ -307,6 +327,11 @@ class Checks:
                 self._actions.record_restore(
                     self._core, image, result.output['id']
                 )
+
+    def _reactivate(self):
+        for id, shown in self._core.images.list().items():
+            if shown.status == 'deactivated':
+                merging.write(self._core, id, 'deactivated', False)
 
     def _uploads(self):
         """Yield the ID and the ledger's entry of each active image.
@@ -346,6 +371,8 @@ class Checks:
         for image in self._ledger:
             if image.id == id:
                 image.deleted_by.append(self._core)
+                image.deleted_at = self._cloud.environment.clock.skipped
+                image.is_in_trash = image.is_stored_at(self._cloud)
                 image.requested.add(('protected', False))
 
     def _missing_replicas(self):
@@ -356,7 +383,7 @@ class Checks:
             readers = []
             for node in self._cloud:
                 try:
-                    data = node.images.download(id)
+                    data = self._measured_download(node, id, image)
                 except RequestFailed as error:
                     # A site that has a part of the data aborts the response.
                     is_denied = 'that its placement allows' in str(error)
@@ -372,15 +399,49 @@ class Checks:
             if not readers and not image.zone:
                 yield f'no site may read {image}'
 
-    def _delete_everything(self):
+    def _measured_download(self, node, id, image):
+        """Download an image, and check the traffic that this causes."""
+        environment = self._cloud.environment
+        before = collections.Counter(environment.network.bytes)
+        started = environment.clock.now
+        present = image.view(node).locate(image.chunks).values()
+        lacking = len(image.data) - sum(place.raw for place in present)
+        data = node.images.download(id)
+        received = sum(
+            size
+            for (_, site), size in (environment.network.bytes - before).items()
+            if site == node.site
+        )
+        details = node, image, received, lacking
+        self._require(
+            received < lacking + _OVERHEAD_BYTES,
+            'P5: only missing data crosses a link',
+            details,
+        )
+        # A node that was idle may use the allowance of one second at once.
+        seconds = environment.clock.now - started + 1
+        self._require(
+            received < TRANSFER_RATE * seconds + _OVERHEAD_BYTES,
+            'P6: the bandwidth limit holds',
+            details,
+        )
+        return data
+
+    def _delete_everything(self, trash_expires):
+        """Delete all images, and purge the trash or let its period end."""
         for id in self._core.images.list():
             self._delete(id)
         self._eventually(
             'P4: all sites show the same metadata', self._divergence
         )
-        for image in self._ledger:
-            image.is_in_trash = False
-        self._core.run('trash', 'purge', '--all')
+        if trash_expires:
+            self._actions.skip(TRASH_SECONDS - _MARGIN_SECONDS)
+            self.after_step()
+            self._actions.skip(2 * _MARGIN_SECONDS)
+        else:
+            for image in self._ledger:
+                image.is_in_trash = False
+            self._core.run('trash', 'purge', '--all')
 
     def _refused_uploads(self):
         """Upload data to the queued images of the removed sites."""

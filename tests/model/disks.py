@@ -1,10 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Disk faults that need no privileges."""
+"""Faults of disks and databases that need no privileges."""
 
 import contextlib
+import copy
 import shutil
 
 from glance_geo.core import errors
+
+MARKER = b'<damaged by '
+"""The start of all corrupt image data."""
 
 
 @contextlib.contextmanager
@@ -27,3 +31,25 @@ def refuses_to_start(node):
         node.kill()
         return 'Is its disk mounted?' in str(error)
     return False
+
+
+def marker(node):
+    """Return the bytes with which a node's faults overwrite image data."""
+    return MARKER + f'{node}>'.encode()
+
+
+def overwrite(data, part, node):
+    """Return some data in which a node's marker has replaced a part."""
+    return data.replace(part[: len(marker(node))], marker(node))
+
+
+@contextlib.contextmanager
+def lagging_standby(backend):
+    """Undo all changes that a block makes to a backend in memory."""
+    standby = copy.deepcopy(
+        (backend._entries, backend._terms, backend._indexes, backend._number)
+    )
+    yield
+    backend._entries, backend._terms, backend._indexes, backend._number = (
+        standby
+    )

@@ -48,7 +48,7 @@ class HealthCheck:
         if (
             not self._cloud.cuts
             and self._running == [*self._cloud]
-            and all(truth for *_, truth in stable)
+            and all(truth is not False for *_, truth in stable)
         ):
             return  # The checks after healing cover a cloud without faults.
         for _ in range(_SAMPLES):

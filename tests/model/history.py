@@ -2,17 +2,20 @@
 """Generates, runs and shortens histories."""
 
 import dataclasses
+import itertools
 import random
 from typing import Any, NamedTuple
 
 from glance_geo.core.roles import Role
 from tests.model.actions import FAULTS, WEIGHTS, Actions
-from tests.model.checks import Checks
+from tests.model.checks import TRANSFER_RATE, Checks
 from tests.model.choices import Choices
 from tests.model.health import HealthCheck
 from tests.model.ledger import Ledger, Violation
 from tests.support.cloud.fixtures import open_cloud
 
+REGULAR_SEEDS = range(1, 23)
+"""The histories of ``make test`` and ``make test-system``."""
 _ZONES = {
     'paris': 'west',
     'rennes': 'east',
@@ -28,8 +31,42 @@ _THEFT = {
     'revert',
 }
 _CREATIONS = {'create', 'adopt', 'restore_from_trash', 'upload_twice'}
-_INITIAL_IMAGES = 3
-_PAUSES = (0.01, 0.1, 1, 1, 5, 30)
+# Many rules apply only if one of these actions comes next, for the same image
+# and often at the same node.
+_FOLLOW_UPS = {
+    'create': 'read read delete upload corrupt_blocks crash',
+    'read': 'evict delete crash corrupt_chunk evict_while_disconnected',
+    'edit': 'act_as_guest delete',
+    'edit_concurrently': 'act_as_guest delete',
+    'protect': 'rename delete place steal',
+    'place': 'read evict',
+    'delete': (
+        'restore_from_trash skip_time fill_disk overfill jump_clock '
+        'drain_and_cancel'
+    ),
+    'restore_from_trash': 'read skip_time',
+    'back_up': 'replace_disk create delete',
+    'replace_disk': 'evict rename',
+    'partition': 'rename delete protect evict create skip_time',
+    'cut_link': 'fill_disk create',
+    'crash': 'create retire evict skip_time',
+    'suspend': 'retire drain_and_cancel skip_time',
+    'steal': 'forge_records send_messages misuse_api report_false_replicas',
+    'forge_records': 'send_messages misuse_api',
+    'send_messages': 'forge_records report_false_replicas',
+    'misuse_api': 'forge_records revert',
+}
+_INITIAL_IMAGES = 5
+# Most histories begin with nearly full stores, as real sites have.
+_INITIAL_READS = [3 * ['read'], *3 * [3 * ['fill_disk']]]
+# The number of consecutive seeds that together stress every action.
+_ROTATION = 10
+# The weight that a stressed action gains.
+_STRESS = 8
+# The options of all nodes that differ from the defaults. No history is long
+# enough to observe a day of downtime.
+_OPTIONS = {'site_dead_after_hours': 0.015, 'transfer_rate': TRANSFER_RATE}
+_PAUSES = (0.01, 0.1, 0.1, 1, 1, 1, 2, 5, 15)
 _MAX_SHRINK_RUNS = 60
 
 
@@ -79,30 +116,49 @@ class History(NamedTuple):
 def generate(seed, length=40) -> History:
     """Return a random history of three to five sites, one with two nodes."""
     rng = random.Random(seed)
-    sites = list(_ZONES)[: rng.randint(3, 5)]
+    # The cost of a history grows with the square of the number of sites.
+    (count,) = rng.choices((3, 4), (12, 7))
+    sites = list(_ZONES)[: count + (seed % 25 == 0)]
     edge = sites[rng.choice((1, 2, 2)) :]
     large = rng.choice(sites)
     nodes = [*(s for s in sites if s != large), f'{large}/a', f'{large}/b']
-    # Leaving out some actions lets the others go deeper ("swarm testing",
-    # Groce et al., 2012).
-    weights = {a: w for a, w in WEIGHTS.items() if rng.random() < 0.7}
-    honest = {a: w for a, w in weights.items() if a not in _THEFT}
-    steps, images, has_thief = [], [0], False
-    for label in range(1, length + 1):
-        choices = weights if has_thief else honest
-        (action,) = rng.choices(list(choices), list(choices.values()))
-        if label <= _INITIAL_IMAGES:
-            action = 'create'
-        has_thief = action == 'steal' or (has_thief and action != 'revert')
-        image = rng.choice(images[1:] or images)
-        steps.append(
-            Step(label, action, rng.choice(nodes), image, rng.choice(_PAUSES))
-        )
-        if action in _CREATIONS:
-            images.append(label)
+    steps = []
+    for label, (action, follows) in enumerate(
+        itertools.islice(_actions(seed, rng), length), 1
+    ):
+        images = [step.label for step in steps if step.action in _CREATIONS]
+        node, image = rng.choice(nodes), rng.choice(images or [0])
+        if follows:
+            last = steps[-1]
+            node = rng.choice((last.node, last.node, node))
+            image = last.label if last.label in images else last.image
+        steps.append(Step(label, action, node, image, rng.choice(_PAUSES)))
     return History(
         seed, ' '.join(nodes), ' '.join(edge), steps, is_random=True
     )
+
+
+def _actions(seed, rng):
+    """Yield actions, and whether each continues with the previous subject."""
+    for action in _INITIAL_IMAGES * ['create'] + rng.choice(_INITIAL_READS):
+        yield action, False
+    # Leaving out some actions lets the others go deeper ("swarm testing",
+    # Groce et al., 2012). Consecutive seeds take turns to stress each action.
+    weights = {a: w for a, w in WEIGHTS.items() if rng.random() < 0.6}
+    honest = [a for a in WEIGHTS if a not in _THEFT]
+    for action in honest[seed % _ROTATION :: _ROTATION]:
+        weights[action] = WEIGHTS[action] + _STRESS
+    has_thief = False
+    while True:
+        allowed = [a for a in weights if a in honest or has_thief]
+        (action,) = rng.choices(allowed, [weights[a] for a in allowed])
+        follows = False
+        while action:
+            yield action, follows
+            has_thief = action == 'steal' or (has_thief and action != 'revert')
+            follow_ups = _FOLLOW_UPS.get(action, '').split()
+            is_continued = follow_ups and rng.random() < 0.7
+            action, follows = is_continued and rng.choice(follow_ups), True
 
 
 def run(history: History, known_faults=()):
@@ -111,7 +167,7 @@ def run(history: History, known_faults=()):
     :param known_faults: the rules whose violations are ignored
     :raises Violation: the cloud broke a rule
     """
-    with open_cloud(history.seed) as cloud:
+    with open_cloud(history.seed, **_OPTIONS) as cloud:
         _start(cloud, history)
         ledger = Ledger(cloud, _ZONES, known_faults)
         actions = Actions(cloud, ledger)
@@ -137,10 +193,10 @@ def run(history: History, known_faults=()):
             checks.after_step()
         actions.label = max((step.label for step in history.steps), default=0)
         HealthCheck(cloud, ledger).run()
-        actions.heal(None, None, None)
+        actions.heal_and_enlarge()
         actions.repeat_lost_retirements()
         actions.revert(None, None, Choices(history.seed, {}))
-        checks.after_healing()
+        checks.after_healing(trash_expires=history.seed % 2)
         return cloud.environment.clock.now, [node.requests for node in cloud]
 
 
@@ -183,7 +239,7 @@ def shorten(history, failure, known_faults) -> History:
         while start < len(history.steps) and runs < _MAX_SHRINK_RUNS:
             steps = history.steps[:start] + history.steps[start + size :]
             shorter, runs = history._replace(steps=steps), runs + 1
-            if _kind(failure_of(shorter, known_faults)) == _kind(failure):
+            if kind_of(failure_of(shorter, known_faults)) == kind_of(failure):
                 history = shorter
             else:
                 start += size
@@ -191,5 +247,6 @@ def shorten(history, failure, known_faults) -> History:
     return history
 
 
-def _kind(failure):
+def kind_of(failure):
+    """Return the rule that a failure names, or else its type."""
     return failure.rule if isinstance(failure, Violation) else type(failure)

@@ -34,6 +34,13 @@ def short(*steps, seed=0):
 
 KNOWN_FAULTS = {}
 
+SILENT_FAILOVER = short(
+    'create rennes',
+    step('fail_over paris', unnoticed=True, keeps_generation=True),
+)._replace(nodes='rennes nantes paris/a paris/b')
+"""The sites still differ after a failover that the backend has not noticed.
+As one of the ``KNOWN_FAULTS``, it would disable the check of convergence."""
+
 FIXED_FAULTS = {
     'a retirement relied on a site that was down': short(
         'create rennes',
@@ -130,5 +137,23 @@ FIXED_FAULTS = {
         'partition nantes',
         'protect rennes',
         'rename nantes',
+    ),
+    'a read emptied the trash': short(
+        step('create rennes', size=300_000),
+        *3 * [step('create paris', size=300_000)],
+        'delete rennes',
+        'fill_disk rennes',
+    ),
+    'a node without its disk accepted an upload': short(
+        step('boot_without_disk rennes', directory='')
+    ),
+    'a reverted upload made the sites diverge': short('revert_mistake paris'),
+    'a restore reactivated an image': short(
+        'create rennes',
+        step('edit rennes', field='deactivated'),
+        'delete rennes',
+    ),
+    'a corrupt record was an internal error': short(
+        'create rennes', 'corrupt_record rennes'
     ),
 }

@@ -6,7 +6,7 @@ import hashlib
 from typing import Any, NamedTuple
 
 from glance_geo.core.images.image_info import read_image_info
-from glance_geo.core.images.manifest import all_chunks
+from glance_geo.core.images.manifest import all_chunks, name_of
 from glance_geo.core.records import trash
 from glance_geo.core.records.image_fields import present_properties
 from glance_geo.core.records.record import includes, join
@@ -16,6 +16,8 @@ from glance_geo.core.roles import Role
 PLACEMENT = ('geo_policy', 'geo_replicas', 'geo_sites', 'geo_zones')
 ATTRIBUTES = ('name', 'protected', 'kernel_id', *PLACEMENT)
 """The attributes and properties that users and thieves change."""
+TRASH_SECONDS = 7 * 86_400
+"""The default trash period, according to the manual."""
 
 
 class Violation(AssertionError):
@@ -43,12 +45,15 @@ class Image:
 
     :ivar label: the number by which steps refer to the image
     :ivar origin: the site that created the image
+    :ivar owner: the project that created the image
     :ivar uploader: the site that accepted the upload
     :ivar data: None while the image is queued
     :ivar writes: the changes that no later change can have replaced
     :ivar requested: each (attribute, value) that an honest user has requested
     :ivar zone: the only zone that has ever been allowed to store the data
     :ivar deleted_by: the nodes that have acknowledged a deletion
+    :ivar deleted_at: the seconds that were skipped before the first deletion
+    :ivar suspects: the chunks that a fault has corrupted on some disk
     :ivar is_in_trash: the image is deleted, and must be restorable
     :ivar is_destroyed: a fault has destroyed all replicas of some data
     :ivar is_uncertain: a fault or a revert has undone some of its writes
@@ -60,6 +65,7 @@ class Image:
     id: str
     label: int
     origin: str
+    owner: str = 'demo'
     uploader: str | None = None
     data: bytes | None = dataclasses.field(default=None, repr=False)
     manifest: bytes = dataclasses.field(default=b'', repr=False)
@@ -73,6 +79,10 @@ class Image:
     )
     zone: str | None = None
     deleted_by: list = dataclasses.field(default_factory=list)
+    deleted_at: float = 0
+    suspects: frozenset[bytes] = dataclasses.field(
+        default=frozenset(), repr=False
+    )
     is_in_trash: bool = False
     is_destroyed: bool = False
     is_uncertain: bool = False
@@ -107,7 +117,7 @@ class Image:
         (self.manifest,) = read_image_info(
             node.records.get('image', self.id)
         ).manifests
-        tables = self._view(node).walk(all_chunks)
+        tables = self.view(node).walk(all_chunks)
         self.chunks = frozenset(name for names, _ in tables for name in names)
         self.data, self.uploader = data, node.site
         self.hashes = tuple(
@@ -115,23 +125,30 @@ class Image:
             for algorithm in ('sha256', 'sha512')
         )
 
-    def _view(self, node):
+    def view(self, node):
+        """Return the image's chunks in a node's store."""
         return node.store.view([self.data_id], self.manifest)
 
     def chunks_at(self, nodes):
-        """Return the chunks that are on the disks of some nodes."""
-        return {
-            chunk
-            for node in nodes
-            for chunk in self.chunks
-            - set(self._view(node).missing(sorted(self.chunks)))
+        """Return the chunks that are intact on the disks of some nodes."""
+        return {chunk for node in nodes for chunk in self._intact_at(node)}
+
+    def _intact_at(self, node):
+        view = self.view(node)
+        places = view.locate(self.chunks)
+        suspects = {name: places[name] for name in self.suspects & {*places}}
+        # Random data is stored without compression.
+        return places.keys() - {
+            name
+            for name, chunk in view.load_unverified(suspects).items()
+            if name_of(chunk.stored) != name
         }
 
     def is_stored_at(self, nodes):
         """Return True if some nodes together have all data."""
-        missing = sorted(self.chunks)
+        missing = self.chunks
         for node in nodes:
-            missing = missing and self._view(node).missing(missing)
+            missing = missing and missing - self._intact_at(node)
         return not missing
 
     def may_lack_shards(self, nodes):
@@ -160,6 +177,9 @@ class Ledger:
     :ivar lost_retirements: the sites whose retirement was lost with the only
         site that knew of it
     :ivar restored: the nodes that have lost their metadata disk
+    :ivar limited: the nodes whose stores have a small size limit
+    :ivar crowded: those of them that have lacked space for an upload,
+        and so may purge the trash early
     :ivar stolen: the names of the sites that were ever stolen
     """
 
@@ -171,7 +191,7 @@ class Ledger:
         self.deleted_namespaces: set[str] = set()
         self.removed: set[str] = set()
         self.lost_retirements: set[str] = set()
-        self.restored = set()
+        self.restored, self.limited, self.crowded = set(), set(), set()
         self.stolen: set[str] = set()
         self._cloud, self._known_faults = cloud, known_faults
 
@@ -206,6 +226,23 @@ class Ledger:
     def uploads_to(self, image):
         """Return an image and the second uploads to it."""
         return [u for u in (image, *self.second_uploads) if u.id == image.id]
+
+    def record_demand(self, node, size):
+        """Note that a node is about to receive an upload of some bytes."""
+        capacity = node.store.capacity()
+        if capacity.used + size > 0.85 * capacity.limit:
+            self.crowded |= {node} & self.limited
+        self.excuse_early_purges()
+
+    def excuse_early_purges(self):
+        """A crowded node may purge what its site or a core site deleted."""
+        for image in self:
+            for node in self.crowded.intersection(self._cloud):
+                if any(
+                    other.role is Role.CORE or other.site == node.site
+                    for other in image.deleted_by
+                ) and image.chunks_at([node]):
+                    image.is_in_trash = False
 
     def record_lost_metadata(self, victim, survivors):
         """Note the writes that only a node has, before it loses them."""
@@ -294,6 +331,12 @@ def shown_at(node, image):
         'hash': (values.get('data') or {}).get('os_hash_value'),
         'is_deleted': trash.is_deleted(record),
     }
+
+
+def is_deactivated(node, image):
+    """Return True if a node's record of an image has the deactivation flag."""
+    record = node.records.get('image', image.id)
+    return resolved_values(record).get('deactivated')
 
 
 def values_at(node, image, attribute):

@@ -23,12 +23,16 @@ FIELDS = {
     'visibility': ('public', 'community', 'shared', 'private'),
     'tag': (True, False),
     'member': (True, False),
+    'deactivated': (True, False),
 }
 """The values of each edited field. ``color`` is a property, which None
 removes. The visibilities go from the widest to the narrowest."""
 
+# The fields whose concurrent values are never shown as a conflict.
+_FLAGS = 'tag', 'member', 'deactivated'
 _TAG = 'tested'
-_MEMBER = 'guest'
+GUEST = 'guest'
+"""The second project, which is also the only member of images."""
 _REFUSALS = (
     RequestFailed,
     exception.Duplicate,
@@ -54,7 +58,7 @@ def _call(node, function, *arguments):
     )
 
 
-def _read(node, id):
+def read(node, id):
     """Return the shown value of each field, and the values in conflict."""
     image = node.images.show(id)
     properties = image.extra_properties
@@ -64,6 +68,7 @@ def _read(node, id):
         'visibility': image.visibility,
         'tag': _TAG in image.tags,
         'member': bool(_call(node, 'image_member_find', id)),
+        'deactivated': image.status == 'deactivated',
     }
     conflicts = json.loads(properties.get('os_geo_conflicts', '{}'))
     return shown, {
@@ -72,16 +77,44 @@ def _read(node, id):
     }
 
 
-def _write(node, id, field, value):
+def write(node, id, field, value):
+    """Change one of the ``FIELDS``."""
     if field == 'tag':
         node.images.update(id, tags={_TAG} if value else set())
+    elif field == 'deactivated':
+        node.images.update(id, status='deactivated' if value else 'active')
     elif field != 'member':
         node.images.update(id, **{field: value})
     elif value:
-        _call(node, 'image_member_create', {'image_id': id, 'member': _MEMBER})
+        _call(node, 'image_member_create', {'image_id': id, 'member': GUEST})
     else:
         for member in _call(node, 'image_member_find', id):
             _call(node, 'image_member_delete', member['id'])
+
+
+def check_access(ledger, node, image):
+    """Check that the guest has the access that a node's record grants."""
+    shown, _ = read(node, image.id)
+    guest, is_owner = node.images.of(GUEST), image.owner == GUEST
+    is_visible = (
+        is_owner
+        or shown['visibility'] in ('public', 'community')
+        or (shown['visibility'] == 'shared' and shown['member'])
+    )
+    ledger.require(
+        _is_allowed(guest.show, image.id) == is_visible
+        and (is_visible or image.id not in guest.list())
+        and (is_owner or not _is_allowed(guest.update, image.id, min_disk=9)),
+        'P7: a project has only the access that it was given',
+        (node, image, shown),
+    )
+
+
+def _is_allowed(request, id, **values):
+    with contextlib.suppress(RequestFailed):
+        request(id, **values)
+        return True
+    return False
 
 
 def _latest_values(edits):
@@ -97,7 +130,7 @@ def _latest_values(edits):
 
 def _winners(field, values):
     """Return those of some concurrent values that a site may show."""
-    if field == 'tag':
+    if field in ('tag', 'deactivated'):
         return {any(values)}
     if field == 'member':
         return {all(values)}
@@ -116,8 +149,9 @@ class Edits:
     def edit(self, node, image, field, value):
         """Change a field, unless the site refuses or has that value."""
         with contextlib.suppress(*_REFUSALS):
-            if _read(node, image.id)[0][field] != value:
-                _write(node, image.id, field, value)
+            if read(node, image.id)[0][field] != value:
+                image.requested.add((field, value))
+                write(node, image.id, field, value)
                 edit = Edit(value, writes_at(node, image))
                 self._edits[image, field].append(edit)
 
@@ -134,14 +168,14 @@ class Edits:
             ):
                 continue
             values = _latest_values(edits)
-            shown, conflicts = _read(node, image.id)
+            shown, conflicts = read(node, image.id)
             details = node, image, field, values, shown, conflicts
             self._ledger.require(
                 shown[field] in _winners(field, values),
                 'P4: concurrent edits follow the merge rules',
                 details,
             )
-            is_conflict = len(values) > 1 and field not in ('tag', 'member')
+            is_conflict = len(values) > 1 and field not in _FLAGS
             self._ledger.require(
                 conflicts[field] == (values if is_conflict else set()),
                 'P4: exactly the concurrent values are in conflict',

@@ -86,10 +86,11 @@ class Clock:
     """The simulated time and the queue of scheduled tasks.
 
     :ivar now: seconds since the simulation began
+    :ivar skipped: seconds by which all wall clocks have moved ahead of ``now``
     """
 
     def __init__(self, seed: int) -> None:
-        self.now = 0.0
+        self.now = self.skipped = 0.0
         self._due: list[
             tuple[float, int, Callable[[], Any], Process | None]
         ] = []
@@ -171,7 +172,8 @@ class Clock:
 
     def time(self) -> float:
         """Return the wall-clock time as the running task's process sees it."""
-        return _EPOCH + self.now + (self.process.skew if self.process else 0)
+        skew = self.process.skew if self.process else 0
+        return _EPOCH + self.now + self.skipped + skew
 
     def wait_for(self, condition: Callable[[], bool], seconds: float) -> bool:
         """Wait up to ``seconds`` for a condition; return whether it holds."""

@@ -96,8 +96,8 @@ class Cloud:
         so the agents notice it only in their next periodic rounds.
         """
         counts = [(node, node.records.observed.read()) for node in self]
+        self.environment.clock.skipped += seconds
         for node, before in counts:
-            node.clock_error += seconds
             node.records.observed.advance(
                 before.count_us,
                 int(seconds * 1e6),
@@ -118,10 +118,11 @@ class Cloud:
             )
             self.sleep(delay)
 
-    def sync(self, *nodes):
+    def sync(self, *nodes, seconds=120):
         """Wait until some nodes have each other's metadata writes.
 
         :param nodes: by default, all nodes whose agents run
+        :param seconds: as for ``wait_for``
         """
         nodes = nodes or [node for node in self if node.is_running]
         if all(node.records.replicates for node in nodes):
@@ -133,7 +134,8 @@ class Cloud:
             lambda: all(
                 includes(node.records.replication.vector(), written)
                 for node in nodes
-            )
+            ),
+            seconds,
         )
 
     def background(self, function, *arguments):

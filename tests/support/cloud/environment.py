@@ -20,6 +20,7 @@ class SharedMemoryBackend(memory.MemoryBackend):
     """Takes the place of the Redis server of a site with several nodes."""
 
     traits = memory.MemoryBackend.traits | {Trait.SHARED, Trait.DURABLE}
+    data_location = 'memory'
 
     def wait(self, number, timeout):
         # Polling works in simulated time too.

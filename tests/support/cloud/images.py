@@ -38,7 +38,7 @@ _STATUSES = {
     glance_store.StorageFull: 413,
     glance_store.RemoteServiceUnavailable: 503,
 }
-_ATTRIBUTES = ('name', 'visibility', 'protected', 'min_disk', 'tags')
+_ATTRIBUTES = ('name', 'visibility', 'protected', 'min_disk', 'tags', 'status')
 
 
 class RequestFailed(Exception):
@@ -165,7 +165,8 @@ class Images:
     def list(self):
         """Return Glance's domain objects of all images, by ID."""
         images = self._repo.list(
-            filters={'deleted': False}, member_status='all'
+            filters={'deleted': False, 'visibility': 'all'},
+            member_status='all',
         )
         return {image.image_id: image for image in images}
 
