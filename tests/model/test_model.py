@@ -8,7 +8,7 @@ import pytest
 
 from glance_geo.core.replicas import safety
 from glance_geo.replication.placement.drain import DrainController
-from tests.model import bugs, checks, events, history
+from tests.model import bugs, events, history
 from tests.model.history import History, Step
 from tests.model.known_faults import (
     FIXED_FAULTS,
@@ -19,12 +19,6 @@ from tests.model.known_faults import (
 from tests.model.ledger import Violation
 from tests.support.harness import seeds
 from tests.support.harness.tiers import variants
-
-
-@pytest.fixture
-def impatient(monkeypatch):
-    """Do not wait long for a state that a bug makes impossible."""
-    monkeypatch.setattr(checks, 'SETTLE_SECONDS', 60)
 
 
 @functools.cache
