@@ -45,7 +45,7 @@ FIXED_FAULTS = {
     'a retirement relied on a site that was down': short(
         'create rennes',
         'restart paris',
-        'prefetch nantes',
+        step('prefetch nantes', site='nantes'),
         'suspend nantes',
         'retire rennes',
     ),
