@@ -230,8 +230,11 @@ def test_p9_expiry_warnings_are_logged_once_a_day(runtime, simulation, caplog):
         return certificates.Certificate(site, site, 0, expiry)
 
     peers = {
-        site: mock.Mock(**{'client.certificate': certificate(site, days)})
-        for site, days in (('b', 30), ('c', -1), ('d', 0))
+        site: mock.Mock(
+            retired=site == 'e',
+            **{'client.certificate': certificate(site, days)},
+        )
+        for site, days in (('b', 30), ('c', -1), ('d', 0), ('e', 1))
     }
     own = SimpleNamespace(certificate=certificate('a', 31), reload=bool)
     CertificateMonitor(runtime, own, peers).task.start()

@@ -107,7 +107,7 @@ def test_p9_an_audit_repairs_the_index_and_reports_lost_records(make_cloud):
     assert index.lost_records == index.missing_entries == []
 
 
-def test_p9_an_audit_reports_values_that_do_not_merge(make_cloud):
+def test_p4_an_audit_keeps_two_values_of_one_write_as_a_conflict(make_cloud):
     cloud = make_cloud('paris', 'rennes')
     paris, rennes = cloud
     image = paris.images.create()
@@ -120,9 +120,10 @@ def test_p9_an_audit_reports_values_that_do_not_merge(make_cloud):
     records.backend.put(
         record.key, codec.encode(record), token, records.terms(record)
     )
-    audit(rennes, [image])
-    # Both sites choose the same value, so the other audit ends the difference.
-    assert audit(paris) == (1, 0)
+    assert audit(rennes) == (1, 0)
+    for node in cloud:
+        siblings = node.records.get('image', image).fields['name'].values()
+        assert len(siblings) == 2 and Sibling(1, 'diverged') in siblings
 
 
 def test_p9_both_sites_report_a_record_that_one_rejects(make_cloud):
