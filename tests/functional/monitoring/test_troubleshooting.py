@@ -419,6 +419,23 @@ def record_is_corrupt(at):
     return Fault(at.paris, probe, before=at.cloud.heal)
 
 
+@provokes('An audit reports records that still differ')
+def peer_lacks_a_record(at):
+    key = f'image/{at.paris.images.create()}'
+    at.cloud.sync()
+    at.rennes.stop()
+    backend = at.rennes.records.backend
+    backend.delete(key, backend.get(key).token)
+    at.rennes.start()
+    return Fault(
+        at.paris,
+        output_of(at.paris, 'audit'),
+        symptom='records that still differ',
+        mentioned=['glance-geo audit'],
+        fix_at=at.rennes,
+    )
+
+
 @provokes('The SQLite database is missing or damaged', 'deleted', 'garbage')
 def database_is_damaged(at, how):
     image = create_and_read(at.cloud, at.rennes, b'data')
