@@ -19,7 +19,8 @@ from tests.support.sites import labs
 pytestmark = pytest.mark.faults
 
 UNREADABLE = '1 metadata records cannot be read'
-IMAGE, TASK = str(uuid.UUID(int=1)), str(uuid.UUID(int=2))
+IMAGE = str(uuid.UUID(int=1))
+TASK = str(uuid.UUID(int=2))
 
 
 def check(node):
